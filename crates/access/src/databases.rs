@@ -2,7 +2,7 @@
 
 /// The database that every cluster has, and the only one for which credentials are valid unless
 /// they name others.
-pub(crate) const DEFAULT_DATABASE: &str = "default";
+pub(crate) const DEFAULT_DATABASE: &str = sqlrep_env::DatabaseId::DEFAULT_NAME;
 
 /// Returns whether `name` matches one of `patterns`, in which `*` stands for any text.
 pub(crate) fn matches_any(patterns: &[String], name: &str) -> bool {

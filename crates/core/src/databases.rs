@@ -7,24 +7,9 @@ use crate::{AppliedState, EntryId, LogIndex, MachineError, Retry, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_env::UnixMillis;
-use std::fmt;
 use std::sync::Arc;
 
-/// Identifies a database for its whole life. The leader chooses it at random, because log indexes
-/// repeat after a restore.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct DatabaseId(pub u64);
-
-impl DatabaseId {
-    /// The database that every cluster has. It isn't in the catalog.
-    pub const DEFAULT: Self = Self(0);
-}
-
-impl fmt::Display for DatabaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
+pub use sqlrep_env::DatabaseId;
 
 /// A database as it was found under a name. A renaming, deletion or restoration ends the binding,
 /// so that a node with an outdated catalog can't reach a database under a name that it has lost.

@@ -30,6 +30,7 @@
 mod actor;
 mod budget;
 mod capacity;
+mod database_id;
 mod deprecated;
 mod inline;
 mod latency;
@@ -46,6 +47,8 @@ pub use actor::{Actor, Closed, QueueFull};
 pub use budget::{MemoryBudget, Reservation};
 #[doc(hidden)]
 pub use capacity::Capacity;
+#[doc(hidden)]
+pub use database_id::DatabaseId;
 #[expect(deprecated, reason = "the former names stay available")]
 pub use deprecated::{Room, Share};
 pub use inline::InlineExecutor;

@@ -108,7 +108,7 @@ impl Databases<Self> for Machine {
         let store = self
             .replica()
             .store()
-            .tenant(id.0)
+            .database(id)
             .map_err(ReplicaError::from)?;
         let mut tenants = self.tenants();
         let open = tenants.get(&id).and_then(Weak::upgrade);
@@ -144,8 +144,7 @@ impl Databases<Self> for Machine {
         target: DatabaseId,
         at: (EntryId, UnixMillis),
     ) -> Result<(), MachineError> {
-        let source = (source != DatabaseId::DEFAULT).then_some(source.0);
-        Ok(self.replica().fork(source, target.0, at)?)
+        Ok(self.replica().fork(source, target, at)?)
     }
 
     fn fill(
@@ -154,7 +153,7 @@ impl Databases<Self> for Machine {
         target: DatabaseId,
         at: (EntryId, UnixMillis),
     ) -> Result<(), MachineError> {
-        Ok(self.replica().fill(file, target.0, at)?)
+        Ok(self.replica().fill(file, target, at)?)
     }
 
     fn finish_early(&self, end: AppliedState) -> Result<(), MachineError> {
@@ -170,29 +169,19 @@ impl Databases<Self> for Machine {
     }
 
     fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>) {
-        let limits = Box::new(move |id| bytes_max(DatabaseId(id)));
-        self.replica().store().limit_tenants(limits);
+        self.replica().store().limit_tenants(bytes_max);
     }
 
     fn remove(&self, id: DatabaseId) {
-        self.replica().store().remove_tenant(id.0);
+        self.replica().store().remove_tenant(id);
     }
 
     fn summary(&self, id: DatabaseId) -> DatabaseSummary {
         let store = self.replica().store();
-        let (pages, checksum) = match id {
-            DatabaseId::DEFAULT => {
-                let end = store.committed();
-                (end.pages, end.checksum)
-            }
-            _ => {
-                let state = store.tenant_state(id.0);
-                (state.pages, state.checksum)
-            }
-        };
+        let state = store.state_of(id);
         DatabaseSummary {
-            bytes: u64::from(pages.0) * u64::from(store.page_size().bytes()),
-            checksum: checksum.0,
+            bytes: u64::from(state.pages.0) * u64::from(store.page_size().bytes()),
+            checksum: state.checksum.0,
         }
     }
 }

@@ -13,6 +13,7 @@
 
 use bytes::Bytes;
 use sqlrep_changes::{EntryChanges, Item};
+use sqlrep_core::DatabaseId;
 use sqlrep_env::UnixMillis;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,11 +49,14 @@ pub trait ChangeSink: Send + Sync {
     /// too.
     fn append(&self, changes: EntryChanges);
 
-    /// Like [`append`](Self::append), for an entry of a tenant. By default, its events are dropped.
+    /// Like [`append`](Self::append), for an entry of any database. By default, the events of named
+    /// databases are dropped.
     #[doc(hidden)]
-    fn append_for_tenant(&self, _tenant: u64, changes: EntryChanges) {
-        let items = Vec::new();
-        self.append(EntryChanges { items, ..changes });
+    fn append_for(&self, database: DatabaseId, mut changes: EntryChanges) {
+        if database != DatabaseId::DEFAULT {
+            changes.items.clear();
+        }
+        self.append(changes);
     }
 
     /// Reports that this node could not determine the events of the entry at `index`, although
@@ -124,7 +128,7 @@ pub(crate) struct Feed {
 /// The events of finished entries that the sink can't receive before those of earlier entries.
 #[derive(Default)]
 struct Deferred {
-    entries: BTreeMap<u64, (Option<u64>, EntryEvents)>,
+    entries: BTreeMap<u64, (DatabaseId, EntryEvents)>,
     bytes: usize,
 }
 
@@ -148,12 +152,12 @@ impl Feed {
         self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the events of a tenant, or of the default database, until their entry is reported.
-    pub(crate) fn defer(&self, index: u64, tenant: Option<u64>, events: EntryEvents) {
+    /// Keeps the events of a database until their entry is reported.
+    pub(crate) fn defer(&self, index: u64, database: DatabaseId, events: EntryEvents) {
         if self.is_on() && !events.is_empty() {
             let mut deferred = self.deferred();
             deferred.bytes += events.bytes();
-            let failed = deferred.entries.insert(index, (tenant, events));
+            let failed = deferred.entries.insert(index, (database, events));
             deferred.bytes -= failed.map_or(0, |(_, events)| events.bytes());
         }
     }
@@ -162,11 +166,11 @@ impl Feed {
         self.deferred().bytes < DEFERRED_BYTES_MAX
     }
 
-    fn take_deferred(&self, index: u64) -> Option<(Option<u64>, EntryEvents)> {
+    fn take_deferred(&self, index: u64) -> Option<(DatabaseId, EntryEvents)> {
         let mut deferred = self.deferred();
-        let (tenant, events) = deferred.entries.remove(&index)?;
+        let (database, events) = deferred.entries.remove(&index)?;
         deferred.bytes -= events.bytes();
-        Some((tenant, events))
+        Some((database, events))
     }
 
     /// Reports the entry at `index`, with its deferred events or else `events`. `since` describes
@@ -180,7 +184,7 @@ impl Feed {
     ) -> Option<u64> {
         let is_on = self.is_on();
         let deferred = is_on.then(|| self.take_deferred(index)).flatten();
-        let (tenant, events) = deferred.unwrap_or((None, events));
+        let (database, events) = deferred.unwrap_or((DatabaseId::DEFAULT, events));
         self.notify(|sink| match (since.is_some(), is_on, events) {
             (false, false, _) => {}
             (false, true, _) => sink.turn_on(index),
@@ -192,10 +196,7 @@ impl Feed {
                     timestamp_millis: time.0,
                     items,
                 };
-                match tenant {
-                    Some(tenant) => sink.append_for_tenant(tenant, changes),
-                    None => sink.append(changes),
-                }
+                sink.append_for(database, changes);
             }
         });
         is_on.then(|| since.unwrap_or(index))

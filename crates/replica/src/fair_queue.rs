@@ -4,10 +4,8 @@
 //! database that has next to nothing in it may use. The database with the fewest running jobs goes
 //! first, and otherwise the oldest job.
 
+use sqlrep_core::DatabaseId;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The ID of a tenant, or `None` for the default database.
-pub(crate) type Owner = Option<u64>;
 
 /// The queue's reserve is this part of its limit.
 const QUEUE_RESERVE_DIVISOR: usize = 4;
@@ -16,7 +14,7 @@ const QUEUE_RESERVE_DIVISOR: usize = 4;
 const QUEUE_SHARE_DIVISOR: usize = 64;
 
 /// The number of a database's running jobs, and the sequence number of its oldest waiting one.
-type Rank = (usize, u64, Owner);
+type Rank = (usize, u64, DatabaseId);
 
 struct Lane<J> {
     waiting: BTreeMap<u64, J>,
@@ -24,14 +22,14 @@ struct Lane<J> {
 }
 
 impl<J> Lane<J> {
-    fn rank(&self, owner: Owner) -> Option<Rank> {
+    fn rank(&self, owner: DatabaseId) -> Option<Rank> {
         Some((self.running, *self.waiting.keys().next()?, owner))
     }
 }
 
 pub(crate) struct FairQueue<J> {
     /// The databases that have a waiting or running job.
-    lanes: BTreeMap<Owner, Lane<J>>,
+    lanes: BTreeMap<DatabaseId, Lane<J>>,
     ranks: BTreeSet<Rank>,
     waiting: usize,
     running: usize,
@@ -53,7 +51,7 @@ impl<J> FairQueue<J> {
     }
 
     /// Changes a lane, and keeps the totals and the ranks in line with it.
-    fn change<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Lane<J>) -> T) -> T {
+    fn change<T>(&mut self, owner: DatabaseId, change: impl FnOnce(&mut Lane<J>) -> T) -> T {
         let lane = self.lanes.entry(owner).or_insert_with(|| Lane {
             waiting: BTreeMap::new(),
             running: 0,
@@ -77,7 +75,7 @@ impl<J> FairQueue<J> {
         self.waiting
     }
 
-    pub(crate) fn has_room_for(&self, owner: Owner) -> bool {
+    pub(crate) fn has_room_for(&self, owner: DatabaseId) -> bool {
         let Some(excess) = self.waiting.checked_sub(self.waiting_max) else {
             return true;
         };
@@ -87,12 +85,12 @@ impl<J> FairQueue<J> {
     }
 
     /// Adds a job, whose `number` must be higher than all earlier ones.
-    pub(crate) fn push(&mut self, owner: Owner, number: u64, job: J) {
+    pub(crate) fn push(&mut self, owner: DatabaseId, number: u64, job: J) {
         self.change(owner, |lane| lane.waiting.insert(number, job));
     }
 
     /// Removes a job if it is still waiting.
-    pub(crate) fn withdraw(&mut self, owner: Owner, number: u64) -> Option<J> {
+    pub(crate) fn withdraw(&mut self, owner: DatabaseId, number: u64) -> Option<J> {
         self.change(owner, |lane| lane.waiting.remove(&number))
     }
 
@@ -111,7 +109,7 @@ impl<J> FairQueue<J> {
     }
 
     /// Returns the job for a free worker, which counts as running until [`finish`](Self::finish).
-    pub(crate) fn start(&mut self) -> Option<(Owner, J)> {
+    pub(crate) fn start(&mut self) -> Option<(DatabaseId, J)> {
         let &(_, number, owner) = self.ranks.first().filter(|_| self.can_start())?;
         self.change(owner, |lane| {
             lane.running += 1;
@@ -119,7 +117,7 @@ impl<J> FairQueue<J> {
         })
     }
 
-    pub(crate) fn finish(&mut self, owner: Owner) {
+    pub(crate) fn finish(&mut self, owner: DatabaseId) {
         self.change(owner, |lane| lane.running -= 1);
     }
 }
@@ -130,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_database_gets_one_worker_of_the_reserve_and_then_an_equal_share() {
-        let (mut queue, [busy, other]) = (FairQueue::new(4, 100), [None, Some(1)]);
+        let (mut queue, [busy, other]) = (FairQueue::new(4, 100), [0, 1].map(DatabaseId));
         let start_all = |queue: &mut FairQueue<u64>| {
             Vec::from_iter(std::iter::from_fn(|| Some(queue.start()?.1)))
         };
@@ -154,8 +152,8 @@ mod tests {
         let mut queue = FairQueue::new(1, 128);
         let fill = |tenant| {
             let before = queue.waiting();
-            while queue.has_room_for(Some(tenant)) {
-                queue.push(Some(tenant), queue.waiting() as u64, ());
+            while queue.has_room_for(DatabaseId(tenant)) {
+                queue.push(DatabaseId(tenant), queue.waiting() as u64, ());
             }
             queue.waiting() - before
         };

@@ -23,11 +23,12 @@
 //!
 //! Read consistency levels, waiting for a log index and choosing limits are left to the caller.
 
-use crate::fair_queue::{FairQueue, Owner};
+use crate::fair_queue::FairQueue;
 use crate::inline_read::{InlineReaders, ShortQueries};
 use crate::reader::Stop;
 use crate::tenant_readers::{IdleReaders, TenantReaders, with_reader};
 use crate::{LocalReader, Replica, ReplicaError};
+use sqlrep_core::DatabaseId;
 use sqlrep_env::Actor;
 use sqlrep_sql::{Cancel, ReadLimits, Reply, Request, SqlSettings};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -78,7 +79,7 @@ pub struct ReadOnlyJob {
 #[must_use = "dropping the ticket cancels the job"]
 pub struct ReadTicket {
     queue: Arc<Queue>,
-    owner: Owner,
+    owner: DatabaseId,
     number: u64,
     cancel: Cancel,
 }
@@ -202,8 +203,8 @@ impl Queue {
     fn next(
         &self,
         worker: usize,
-        finished: Option<Owner>,
-    ) -> Option<((Owner, Queued), Option<usize>)> {
+        finished: Option<DatabaseId>,
+    ) -> Option<((DatabaseId, Queued), Option<usize>)> {
         let mut state = self.state();
         match finished {
             Some(owner) => state.jobs.finish(owner),
@@ -365,7 +366,10 @@ impl Readers {
     }
 
     fn push(&self, job: Job, cancel: Cancel) -> Result<ReadTicket, Job> {
-        let owner = self.tenant.as_ref().and_then(|tenant| tenant.id());
+        let owner = self
+            .tenant
+            .as_ref()
+            .map_or(DatabaseId::DEFAULT, |it| it.id());
         let mut state = self.queue.state();
         if !state.closed && !state.jobs.has_room_for(owner) {
             return Err(job);

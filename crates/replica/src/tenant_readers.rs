@@ -2,6 +2,7 @@
 
 use crate::idle_list::IdleList;
 use crate::{LocalReader, Replica};
+use sqlrep_core::DatabaseId;
 use sqlrep_sql::SqlSettings;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -47,8 +48,8 @@ impl TenantReaders {
         })
     }
 
-    pub(crate) fn id(&self) -> Option<u64> {
-        self.replica.store().tenant_id()
+    pub(crate) fn id(&self) -> DatabaseId {
+        self.replica.store().id()
     }
 
     fn take(&self) -> Option<Box<LocalReader>> {

@@ -21,6 +21,7 @@
 use crate::snapshot::{damaged, images, pages_of_chunk};
 use crate::{ReplicaError, chunk};
 use bytes::{Buf, BufMut, Bytes};
+use sqlrep_core::DatabaseId;
 use sqlrep_env::Executor;
 use sqlrep_store::{
     Checksum, InstallEnd, Installer, Metadata, PageCount, PageNumber, PageSize, Pin, PinKind,
@@ -38,9 +39,9 @@ const OFFERED_MAX: usize = 1 << 18;
 /// Size of a description without the mode's metadata.
 const FIXED_BYTES: usize = 41;
 
-fn describe(id: u64, state: &TenantState) -> Vec<u8> {
+fn describe(id: DatabaseId, state: &TenantState) -> Vec<u8> {
     let Position { term, index } = state.position.unwrap_or_default();
-    let fields = [id, term, index, state.checksum.0].map(u64::to_le_bytes);
+    let fields = [id.0, term, index, state.checksum.0].map(u64::to_le_bytes);
     [
         fields.as_flattened(),
         &state.pages.0.to_le_bytes(),
@@ -56,9 +57,9 @@ pub(crate) struct TenantSender {
     offered: BTreeSet<u64>,
     /// Whether each tenant that has been described was omitted. A resumed transfer must number its
     /// chunks as before, whatever the receiver offers then.
-    omitted: BTreeMap<u64, bool>,
+    omitted: BTreeMap<DatabaseId, bool>,
     /// The tenant that was described last, and the number of tenants up to it.
-    last: Option<u64>,
+    last: Option<DatabaseId>,
     described: usize,
     /// The next page of that tenant, and its size as far as it is sent.
     next: u32,
@@ -69,7 +70,7 @@ pub(crate) struct TenantSender {
 /// The contents of one chunk.
 enum Step {
     Description(Bytes),
-    Pages(u64, Vec<PageNumber>),
+    Pages(DatabaseId, Vec<PageNumber>),
 }
 
 impl TenantSender {
@@ -205,6 +206,7 @@ impl TenantReceiver {
         }
         self.end_tenant(snapshot)?;
         let [id, term, index, checksum] = [(); 4].map(|()| fields.get_u64_le());
+        let id = DatabaseId(id);
         let (position, checksum) = (Position { term, index }, Checksum(checksum));
         let (pages, mode) = (PageCount(fields.get_u32_le()), Bytes::copy_from_slice(body));
         if is_omitted {

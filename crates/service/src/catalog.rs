@@ -13,7 +13,7 @@ use std::io::Read;
 use std::sync::Arc;
 
 /// The name of the database that every cluster has.
-pub const DEFAULT_DATABASE: &str = "default";
+pub const DEFAULT_DATABASE: &str = DatabaseId::DEFAULT_NAME;
 
 /// What the number that the log, manifests and HTTP call a database's size limit stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -480,7 +480,7 @@ impl Generation {
         &self,
         finish: Finish,
         may_anchor: bool,
-        observer: Option<(u64, &dyn TenantObserver)>,
+        observer: Option<(sqlrep_env::DatabaseId, &dyn TenantObserver)>,
     ) -> Result<Arc<EntryEnd>, StoreError> {
         let bytes = finish.side.bytes();
         let limit_bytes = crate::position::METADATA_BYTES_MAX;

@@ -3,6 +3,7 @@
 use crate::error::BackupError;
 use crate::stamp::Stamp;
 use crate::store::Store;
+use sqlrep_env::DatabaseId;
 use sqlrep_ltx::{Header, PageSize, Txid};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::Xxh3;
@@ -11,7 +12,7 @@ use xxhash_rust::xxh3::Xxh3;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// The databases by ID.
-    pub databases: BTreeMap<u64, Listed>,
+    pub databases: BTreeMap<DatabaseId, Listed>,
     /// The cluster settings that a restore needs, and the writer's own values, by name.
     pub settings: BTreeMap<String, String>,
 }
@@ -85,7 +86,7 @@ impl Manifest {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listed {
     /// The ID, which names the database's backup.
-    pub id: u64,
+    pub id: DatabaseId,
     /// The database's last name.
     pub name: String,
     /// The size limit, or 0 for none.
@@ -134,10 +135,10 @@ impl Listed {
 /// Returns a live database's share of the checksum of all further databases, which is the XOR of
 /// the shares.
 #[must_use]
-pub fn digest(id: u64, name: &str, bytes_max: u64, checksum: u64) -> u64 {
+pub fn digest(id: DatabaseId, name: &str, bytes_max: u64, checksum: u64) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(
-        [id, bytes_max, checksum]
+        [id.0, bytes_max, checksum]
             .map(u64::to_le_bytes)
             .as_flattened(),
     );

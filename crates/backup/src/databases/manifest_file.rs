@@ -8,7 +8,7 @@ use crate::store::Store;
 use crate::verify::{VerifyError, read_back};
 use rusqlite::types::Type;
 use rusqlite::{Connection, MAIN_DB, Row, params};
-use sqlrep_env::Clock;
+use sqlrep_env::{Clock, DatabaseId};
 use sqlrep_ltx::{PageSize, Txid};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -118,7 +118,7 @@ impl ManifestFile {
     pub(super) fn update(
         &mut self,
         manifest: &Manifest,
-        ids: impl Iterator<Item = u64>,
+        ids: impl Iterator<Item = DatabaseId>,
     ) -> rusqlite::Result<Vec<u8>> {
         let transaction = self.0.transaction()?;
         for (name, value) in &manifest.settings {
@@ -127,7 +127,7 @@ impl ManifestFile {
         for id in ids {
             match manifest.databases.get(&id) {
                 Some(row) => write(&transaction, row)?,
-                None => transaction.execute("DELETE FROM databases WHERE id = ?", [hex(id)])?,
+                None => transaction.execute("DELETE FROM databases WHERE id = ?", [hex(id.0)])?,
             };
         }
         transaction.commit()?;
@@ -147,7 +147,7 @@ fn write(sqlite: &Connection, row: &Listed) -> rusqlite::Result<usize> {
     let sql = "REPLACE INTO databases VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
     let upload = row.upload;
     sqlite.prepare_cached(sql)?.execute(params![
-        hex(row.id),
+        hex(row.id.0),
         row.name,
         row.bytes_max.cast_signed(),
         row.deleted_ms,
@@ -183,7 +183,7 @@ fn listed(row: &Row<'_>) -> rusqlite::Result<Listed> {
         })
     };
     Ok(Listed {
-        id: number("id")?,
+        id: DatabaseId(number("id")?),
         name: row.get("name")?,
         bytes_max: row.get::<_, i64>("bytes_max")?.cast_unsigned(),
         deleted_ms: row.get("deleted_ms")?,
@@ -214,7 +214,7 @@ mod tests {
         let store = DirectoryStore::new("unused".into());
         let (_, manifest) = ManifestFile::open(&store, &image).unwrap();
         let expected = Listed {
-            id: 0xab,
+            id: DatabaseId(0xab),
             name: "a'b".to_owned(),
             bytes_max: 9,
             deleted_ms: Some(1),
@@ -232,9 +232,10 @@ mod tests {
                 unix_ms: 5,
             }),
         };
-        assert_eq!(manifest.databases[&0xab], expected);
+        assert_eq!(manifest.databases[&DatabaseId(0xab)], expected);
         let mut copy = ManifestFile::new().unwrap();
-        copy.update(&manifest, [0xab].into_iter()).unwrap();
+        copy.update(&manifest, [DatabaseId(0xab)].into_iter())
+            .unwrap();
         assert_eq!(copy.read().unwrap(), manifest);
 
         copy.0.execute_batch("PRAGMA user_version = 2").unwrap();

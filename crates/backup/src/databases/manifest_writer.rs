@@ -13,7 +13,7 @@ use crate::stamp::Stamp;
 use crate::store::Store;
 use crate::writer::{Origin, PageSource, Writer};
 use futures_util::TryFutureExt;
-use sqlrep_env::Clock;
+use sqlrep_env::{Clock, DatabaseId};
 use sqlrep_ltx::{PageSize, Txid};
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -44,10 +44,10 @@ pub struct ManifestWriter {
     /// Whether a restore from the stored transaction would lack a name, a limit, a setting or a
     /// database's first data.
     is_revised: bool,
-    changed: BTreeSet<u64>,
+    changed: BTreeSet<DatabaseId>,
     digest: u64,
     /// The times of outstanding maintenance, with the IDs of the databases.
-    due: BTreeSet<(i64, u64)>,
+    due: BTreeSet<(i64, DatabaseId)>,
 }
 
 impl ManifestWriter {
@@ -151,7 +151,7 @@ impl ManifestWriter {
 
     /// Returns the databases whose maintenance is due, beginning with the most overdue one.
     pub fn due(&self, now_ms: i64) -> impl Iterator<Item = &Listed> {
-        let due = self.due.range(..=(now_ms, u64::MAX));
+        let due = self.due.range(..=(now_ms, DatabaseId(u64::MAX)));
         due.map(|(_, id)| &self.manifest.databases[id])
     }
 
@@ -167,7 +167,7 @@ impl ManifestWriter {
     }
 
     /// Replaces or removes the row of a database, and returns whether it has changed.
-    pub fn set(&mut self, id: u64, row: Option<Listed>) -> bool {
+    pub fn set(&mut self, id: DatabaseId, row: Option<Listed>) -> bool {
         let (old, new) = (self.manifest.databases.get(&id), row.as_ref());
         if old == new {
             return false;

@@ -30,7 +30,7 @@ use crate::salvage::{is_loss, read_last_intact};
 use crate::stamp::Stamp;
 use crate::store::{FileId, Level, Store};
 use requirement::{NOTE, unmet};
-use sqlrep_env::Clock;
+use sqlrep_env::{Clock, DatabaseId};
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
 
@@ -38,8 +38,8 @@ const MANIFEST_PATH: &str = "dbs/catalog";
 
 /// Returns the path of a further database's backup, relative to the destination.
 #[must_use]
-pub fn database_path(id: u64) -> String {
-    format!("dbs/{id:016x}")
+pub fn database_path(id: DatabaseId) -> String {
+    format!("dbs/{id}")
 }
 
 fn below(root: &dyn Store, path: &str) -> Result<Arc<dyn Store>, BackupError> {
@@ -56,7 +56,7 @@ fn below(root: &dyn Store, path: &str) -> Result<Arc<dyn Store>, BackupError> {
 /// # Errors
 ///
 /// Fails if the store is an application's own, which holds only one backup.
-pub fn database_store(root: &dyn Store, id: u64) -> Result<Arc<dyn Store>, BackupError> {
+pub fn database_store(root: &dyn Store, id: DatabaseId) -> Result<Arc<dyn Store>, BackupError> {
     below(root, &database_path(id))
 }
 
@@ -68,12 +68,12 @@ pub fn database_store(root: &dyn Store, id: u64) -> Result<Arc<dyn Store>, Backu
 /// Fails if a request to the destination fails.
 pub async fn find_incomplete(
     root: &dyn Store,
-    expected: Vec<(u64, Txid)>,
-) -> Result<Vec<u64>, BackupError> {
+    expected: Vec<(DatabaseId, Txid)>,
+) -> Result<Vec<DatabaseId>, BackupError> {
     let (mut all, mut incomplete) = (root.list_below("dbs").await?, Vec::new());
     for (id, txid) in expected {
         let files = match &mut all {
-            Some(all) => all.remove(&format!("{id:016x}")).unwrap_or_default(),
+            Some(all) => all.remove(&id.to_string()).unwrap_or_default(),
             None => list_files(&*database_store(root, id)?).await?,
         };
         if !Plan::newest(root, &files).is_ok_and(|plan| plan.txid >= txid) {

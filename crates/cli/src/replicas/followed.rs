@@ -4,7 +4,7 @@ use super::arguments::ReplicaAddress;
 use super::further;
 use sqlrep_backup::databases::{database_store, find_database, manifest_stamp};
 use sqlrep_backup::{BackupError, Destination, Follower, Stamp, Store, Txid};
-use sqlrep_env::Env;
+use sqlrep_env::{DatabaseId, Env};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct Followed {
 /// The result of looking up a name.
 struct Holder {
     name: String,
-    id: u64,
+    id: DatabaseId,
     /// The version of the manifest, or an earlier one.
     manifest: Option<(Txid, Stamp)>,
     time: Instant,

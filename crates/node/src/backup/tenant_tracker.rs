@@ -6,7 +6,7 @@ use super::history::{Ancestry, History, State};
 use roaring::RoaringBitmap;
 use sqlrep_backup::databases::digest;
 use sqlrep_backup::{BackupError, Stamp};
-use sqlrep_core::{Catalog, DatabaseRow};
+use sqlrep_core::{Catalog, DatabaseId, DatabaseRow};
 use sqlrep_store::{EntryEnd, PageNumber, PinKind, Store, TenantObserver, TenantState};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,7 +41,7 @@ impl Record {
 
 #[derive(Default)]
 struct Records {
-    by_id: BTreeMap<u64, Record>,
+    by_id: BTreeMap<DatabaseId, Record>,
     /// Total length of the lists of states. It is exact after each `forget_up_to`.
     checksums: usize,
     /// Whether a snapshot has changed databases that have no record.
@@ -60,7 +60,7 @@ impl Observer {
 }
 
 impl TenantObserver for Observer {
-    fn changed(&self, id: u64, before: &EntryEnd, after: &EntryEnd, pages: &[PageNumber]) {
+    fn changed(&self, id: DatabaseId, before: &EntryEnd, after: &EntryEnd, pages: &[PageNumber]) {
         let (records, state) = (&mut *self.lock(), index_and_checksum(after));
         let record = (records.by_id.entry(id)).or_insert_with(|| Record::starting_at(before));
         if records.checksums < CHECKSUMS_MAX || record.states.len() == 1 {
@@ -74,7 +74,7 @@ impl TenantObserver for Observer {
         record.untaken.get_or_insert(state.0);
     }
 
-    fn loaded(&self, id: u64, after: &EntryEnd) {
+    fn loaded(&self, id: DatabaseId, after: &EntryEnd) {
         let (mut records, mut record) = (self.lock(), Record::starting_at(after));
         let earlier = records.by_id.get(&id).and_then(|old| old.untaken);
         record.untaken = earlier.or(after.position.map(|at| at.index));
@@ -104,9 +104,9 @@ impl TenantTracker {
 
     /// Returns the databases that have changed since the last call, each with the index of its
     /// first such change. Returns `None` if they are unknown.
-    pub(super) fn take_changed(&self) -> Option<Vec<(u64, u64)>> {
+    pub(super) fn take_changed(&self) -> Option<Vec<(DatabaseId, u64)>> {
         let mut records = self.observer.lock();
-        let take = |(id, record): (&u64, &mut Record)| Some((*id, record.untaken.take()?));
+        let take = |(id, record): (&DatabaseId, &mut Record)| Some((*id, record.untaken.take()?));
         let changed = records.by_id.iter_mut().filter_map(take).collect();
         (!std::mem::take(&mut records.is_incomplete)).then_some(changed)
     }
@@ -124,13 +124,13 @@ impl TenantTracker {
     }
 
     /// Describes a database without opening it.
-    pub(super) fn state(&self, id: u64) -> TenantState {
-        self.store.tenant_state(id)
+    pub(super) fn state(&self, id: DatabaseId) -> TenantState {
+        self.store.state_of(id)
     }
 
     /// Returns the log index and checksum of a database's newest known state up to the entry
     /// `index`.
-    pub(super) fn state_up_to(&self, id: u64, index: u64) -> Option<(u64, u64)> {
+    pub(super) fn state_up_to(&self, id: DatabaseId, index: u64) -> Option<(u64, u64)> {
         let current = self.state(id);
         let current = current.position.map(|at| (at.index, current.checksum.0));
         let records = self.observer.lock();
@@ -145,17 +145,20 @@ impl TenantTracker {
     /// Returns the checksum that a manifest of the current states would have.
     pub(super) fn digest(&self, catalog: &Catalog) -> u64 {
         let share = |row: &DatabaseRow| {
-            let id = row.binding.id.0;
+            let id = row.binding.id;
             digest(id, &row.name, row.bytes_max, self.state(id).checksum.0)
         };
         catalog.live().map(share).fold(0, |all, one| all ^ one)
     }
 
     /// Opens and pins a database. The entry `applied` must have been applied before this call.
-    pub(super) fn view(&self, id: u64, applied: u64) -> Result<TenantView, BackupError> {
-        let store = self.store.tenant(id).map_err(|error| BackupError::Source {
-            source: error.into(),
-        })?;
+    pub(super) fn view(&self, id: DatabaseId, applied: u64) -> Result<TenantView, BackupError> {
+        let store = self
+            .store
+            .database(id)
+            .map_err(|error| BackupError::Source {
+                source: error.into(),
+            })?;
         let mut state = State::of(Arc::new(store.pin(PinKind::Backup)));
         let last_entry = state.index;
         // Like the default database, it then has a new TXID after any entry, such as a barrier.
@@ -172,7 +175,7 @@ impl TenantTracker {
 /// The history of one further database up to a pinned state.
 pub(super) struct TenantView {
     observer: Arc<Observer>,
-    id: u64,
+    id: DatabaseId,
     state: State,
     /// The last entry that concerned the database.
     last_entry: u64,

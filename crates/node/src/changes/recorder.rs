@@ -3,6 +3,7 @@
 
 use crate::Mode;
 use sqlrep_changes::{ChangeLog, ChangesError, EntryChanges};
+use sqlrep_core::DatabaseId;
 use sqlrep_disk::Disk;
 use sqlrep_replica::ChangeSink;
 use sqlrep_store::Store;
@@ -130,11 +131,11 @@ impl ChangeSink for Recorder {
     }
 
     fn append(&self, changes: EntryChanges) {
-        self.append_for_tenant(0, changes);
+        self.append_for(DatabaseId::DEFAULT, changes);
     }
 
-    fn append_for_tenant(&self, tenant: u64, changes: EntryChanges) {
-        (self.log).append_for(tenant, changes.index.saturating_sub(1), &changes);
+    fn append_for(&self, database: DatabaseId, changes: EntryChanges) {
+        (self.log).append_for(database.0, changes.index.saturating_sub(1), &changes);
     }
 
     fn skip(&self, index: u64) {

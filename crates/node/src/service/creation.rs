@@ -120,7 +120,7 @@ impl Tenants {
             found => found?,
         };
         let (id, target) = (row.binding.id, self.service(row.binding).await?);
-        let found = self.checksum(id.0);
+        let found = self.checksum(id);
         let is_earlier = earlier.is_some_and(|it| (it.id, it.checksum) == (id, found));
         let is_reserved = is_reservation(&row) && self.is_reserved_here(name);
         match found {

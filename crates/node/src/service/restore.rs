@@ -131,17 +131,12 @@ impl Tenants {
         changed.await.map_err(failed)
     }
 
-    fn row(&self, id: u64) -> Option<DatabaseRow> {
-        self.peers
-            .member
-            .catalog()
-            .borrow()
-            .get(DatabaseId(id))
-            .cloned()
+    fn row(&self, id: DatabaseId) -> Option<DatabaseRow> {
+        self.peers.member.catalog().borrow().get(id).cloned()
     }
 
-    pub(super) fn checksum(&self, id: u64) -> u64 {
-        self.default.storage.store().tenant_state(id).checksum.0
+    pub(super) fn checksum(&self, id: DatabaseId) -> u64 {
+        self.default.storage.store().state_of(id).checksum.0
     }
 
     /// Restores one database, or completes what an earlier attempt has left. Returns the cause if
@@ -192,7 +187,7 @@ impl Tenants {
         let base = self.checksum(listed.id);
         self.check_loader().await?;
         let new = NewRow {
-            id: Some(DatabaseId(listed.id)),
+            id: Some(listed.id),
             ..NewRow::named(&listed.name, listed.bytes_max)
         };
         let (row, file) = match (self.row(listed.id), file) {
@@ -273,14 +268,14 @@ impl FurtherData for Tenants {
         // An earlier attempt may have read another state of the backup.
         let catalog = self.peers.member.catalog().borrow().clone();
         for row in catalog.live() {
-            let listed = manifest.databases.get(&row.binding.id.0);
+            let listed = manifest.databases.get(&row.binding.id);
             if !listed.is_some_and(|listed| listed.is_live() && listed.name == row.name) {
                 self.delete(row.binding).await.map_err(failed)?;
             }
         }
-        let ids: Vec<u64> = manifest.live().map(|listed| listed.id).collect();
+        let ids: Vec<DatabaseId> = manifest.live().map(|listed| listed.id).collect();
         let total = ids.len();
-        let restore = |(done, id): (usize, u64)| async move {
+        let restore = |(done, id): (usize, DatabaseId)| async move {
             if done.is_multiple_of(PROGRESS_EVERY) {
                 tracing::info!("restoring the named databases: {done} of {total}");
             }

@@ -61,7 +61,7 @@ impl Rewind<'_> {
         };
         let store = match self.database.member.binding().id {
             DatabaseId::DEFAULT => root.clone(),
-            id => database_store(&**root, id.0).map_err(backup_error)?,
+            id => database_store(&**root, id).map_err(backup_error)?,
         };
         Ok((&**root, store))
     }
@@ -152,7 +152,7 @@ impl Rewind<'_> {
         let mut manifest = manifest.unwrap_or_default();
         let row = manifest
             .databases
-            .remove(&self.database.member.binding().id.0);
+            .remove(&self.database.member.binding().id);
         Ok(row.filter(|row| manifest.is_filled_in(row)))
     }
 

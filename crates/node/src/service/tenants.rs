@@ -83,7 +83,7 @@ impl Tenants {
     }
 
     fn cached(&self, binding: Binding) -> Option<Arc<DatabaseService>> {
-        if binding == Binding::default() {
+        if binding.id == DatabaseId::DEFAULT {
             return Some(self.default.clone());
         }
         let Open { services, uses } = &mut *self.lock();

@@ -247,12 +247,9 @@ impl Replica {
         let version = finished.version.unwrap_or(before.version);
         // The sink comes first, because a checkpoint may start as soon as the entry is finished.
         let (mut since, _) = split_mode_metadata(&before.side.mode);
-        let (tenant, is_early) = (
-            self.store.tenant_id(),
-            self.is_early.load(Ordering::Acquire),
-        );
-        match tenant.is_some() || is_early {
-            true => self.root().feed.defer(id.index.0, tenant, events),
+        let is_early = self.is_early.load(Ordering::Acquire);
+        match self.root.is_some() || is_early {
+            true => self.root().feed.defer(id.index.0, self.store.id(), events),
             false => since = self.feed.report(id.index.0, since, events),
         }
         let side = Metadata {
@@ -519,9 +516,9 @@ impl Replica {
             (Some(_), None) => {}
             (Some(time), since) => {
                 let events = load_events(&self.store, &mut installer, time);
-                match self.store.tenant_id() {
+                match &self.root {
                     None => _ = self.feed.report(index, since, events),
-                    tenant => self.root().feed.defer(index, tenant, events),
+                    Some(root) => root.feed.defer(index, self.store.id(), events),
                 }
             }
         }

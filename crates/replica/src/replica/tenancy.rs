@@ -4,7 +4,7 @@ use super::Replica;
 use crate::{EntryEvents, ReplicaError, position};
 use bytes::Bytes;
 use sqlrep_changes::Item;
-use sqlrep_core::EntryId;
+use sqlrep_core::{DatabaseId, EntryId};
 use sqlrep_env::UnixMillis;
 use sqlrep_store::{Finish, Image, Metadata, PageCount, PageNumber, PinKind, Store, StoreError};
 use std::sync::Arc;
@@ -29,8 +29,7 @@ impl Replica {
         self.root.as_deref().unwrap_or(self)
     }
 
-    /// Gives the new tenant `target` the pages of the tenant `source`, or else of this database, as
-    /// the result of the entry `at`.
+    /// Gives the new tenant `target` the pages of `source`, as the result of the entry `at`.
     ///
     /// # Errors
     ///
@@ -38,12 +37,12 @@ impl Replica {
     #[doc(hidden)]
     pub fn fork(
         &self,
-        source: Option<u64>,
-        target: u64,
+        source: DatabaseId,
+        target: DatabaseId,
         at: (EntryId, UnixMillis),
     ) -> Result<(), ReplicaError> {
-        let source = source.map_or(Ok(self.store.clone()), |id| self.store.tenant(id))?;
-        let (pin, target) = (source.pin(PinKind::Backup), self.store.tenant(target)?);
+        let source = self.store.database(source)?;
+        let (pin, target) = (source.pin(PinKind::Backup), self.store.database(target)?);
         let (count, page_size) = (pin.end().pages, source.page_size());
         let copy = |page| {
             let mut image = vec![0; page_size.bytes() as usize];
@@ -59,7 +58,7 @@ impl Replica {
     pub fn fill(
         &self,
         file: &Bytes,
-        target: u64,
+        target: DatabaseId,
         at: (EntryId, UnixMillis),
     ) -> Result<(), ReplicaError> {
         let images = file.chunks_exact(self.store.page_size().bytes() as usize);
@@ -67,7 +66,7 @@ impl Replica {
         let pages = (1..).filter_map(PageNumber::new).zip(images);
         // A slice would keep the whole entry in memory.
         let pages = pages.map(|(page, image)| Ok((page, Image::copy_from_slice(image))));
-        self.begin_with(&*self.store.tenant(target)?, count, pages, at)
+        self.begin_with(&*self.store.database(target)?, count, pages, at)
     }
 
     /// Gives an empty tenant its first state.
@@ -85,7 +84,7 @@ impl Replica {
             anchor: true,
         })?;
         let events = EntryEvents::Known(time, vec![Item::Replaced]);
-        self.feed.defer(at.index.0, tenant.tenant_id(), events);
+        self.feed.defer(at.index.0, tenant.id(), events);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 
 use super::fixture::*;
 use sqlrep_disk::{Fault, Operation};
-use sqlrep_env::{Clock, Entropy, Env, Executor, Moment, UnixMillis, Wake, Worker};
+use sqlrep_env::{Clock, DatabaseId, Entropy, Env, Executor, Moment, UnixMillis, Wake, Worker};
 use sqlrep_replica::{
     CheckpointPolicy, QueryJob, ReadOnlyJob, ReaderOptions, Readers, Replica, ReplicaError,
 };
@@ -522,7 +522,9 @@ fn closing_interrupts_a_query_that_has_left_the_queue_but_not_started() {
 }
 
 fn tenant(node: &Node, readers: &Readers, id: u64) -> Readers {
-    let replica = node.replica.for_tenant(node.store().tenant(id).unwrap());
+    let replica = node
+        .replica
+        .for_tenant(node.store().database(DatabaseId(id)).unwrap());
     readers.for_tenant(Arc::new(replica), SqlSettings::default())
 }
 
@@ -558,7 +560,7 @@ fn idle_connections_of_all_tenants_share_a_limit_and_close_with_their_handle() {
     );
     node.replica = Arc::new(replica.with_sql_memory(8 << 20));
     let readers = pool(&node.replica, 1);
-    let store = node.store().tenant(1).unwrap();
+    let store = node.store().database(DatabaseId(1)).unwrap();
     let tenants = Vec::from_iter((1..20).map(|id| tenant(&node, &readers, id)));
     // The connection caches the statement, and refers to its store.
     let large = format!("SELECT length('{}')", "x".repeat(200_000));

@@ -60,7 +60,7 @@ struct Base {
     index: u64,
     bytes: Vec<u8>,
     /// The further databases that have pages, by their IDs.
-    further: BTreeMap<u64, Vec<u8>>,
+    further: BTreeMap<DatabaseId, Vec<u8>>,
 }
 
 /// A description of corrupt files. The generation is 0 if the store could not be opened.
@@ -90,7 +90,7 @@ pub(crate) fn read_checkpoint(
     let base = base(&copy).map_err(|corruption| corruption.what)?;
     let bytes = match id {
         DatabaseId::DEFAULT => &base.bytes,
-        _ => base.further.get(&id.0).ok_or("the database is empty")?,
+        _ => base.further.get(&id).ok_or("the database is empty")?,
     };
     let sqlite = open_checked(bytes).map_err(|error| error.to_string())?;
     Ok((base.index, sqlite))
@@ -126,7 +126,7 @@ fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
     })
 }
 
-fn further_files(store: &Store) -> Result<BTreeMap<u64, Vec<u8>>, Box<dyn Error>> {
+fn further_files(store: &Store) -> Result<BTreeMap<DatabaseId, Vec<u8>>, Box<dyn Error>> {
     let (pins, mut files) = (store.pin_all(PinKind::Backup).1, BTreeMap::new());
     let page_bytes = store.page_size().bytes() as usize;
     for (id, state) in pins.after(None).filter(|(_, state)| state.pages.0 > 0) {

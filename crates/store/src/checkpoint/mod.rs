@@ -36,6 +36,7 @@ use crate::tenants::{self, Due, Rows, Tenants, manifest};
 use crate::{EntryEnd, StoreError, lock};
 use part::{Part, Slice};
 use sqlrep_disk::{Disk, OpenMode};
+use sqlrep_env::DatabaseId;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -351,7 +352,7 @@ impl CheckpointState {
     }
 
     /// Returns the number of pages that each tenant has in the journal.
-    fn journaled(&self) -> BTreeMap<u64, u32> {
+    fn journaled(&self) -> BTreeMap<DatabaseId, u32> {
         let count = |part: &Part| Some((part.tenant_id()?, page_count([part])));
         self.parts.iter().filter_map(count).collect()
     }

@@ -6,6 +6,7 @@ use crate::generation::Generation;
 use crate::pin_registry::PinKind;
 use crate::{EntryEnd, Image, PageNumber, StoreError, Version};
 use sqlrep_disk::File;
+use sqlrep_env::DatabaseId;
 use std::sync::{Arc, PoisonError};
 
 /// Size of a hash in `main.sums`.
@@ -101,7 +102,7 @@ impl Part {
         self.tenant.as_deref().unwrap_or(root)
     }
 
-    pub(super) fn tenant_id(&self) -> Option<u64> {
+    pub(super) fn tenant_id(&self) -> Option<DatabaseId> {
         Some(self.tenant.as_ref()?.tenant()?.name.id)
     }
 

@@ -35,7 +35,7 @@ impl Store {
     /// checkpoints of the default database include the tenants, which have none of their own.
     #[must_use]
     pub fn begin_checkpoint(&self, log_durable: Option<Position>) -> Option<Checkpoint> {
-        if self.tenant.is_some() {
+        if self.tenant_id().is_some() {
             return None;
         }
         let live = self.live();
@@ -81,7 +81,7 @@ impl Store {
         executor: &dyn Executor,
         end: InstallEnd,
     ) -> Result<Installer, StoreError> {
-        if let Some(id) = self.tenant {
+        if let Some(id) = self.tenant_id() {
             tenants::create_directory(&*self.shared.options.disk)?;
             return self.begin_tenant_install(executor, id, end);
         }
@@ -103,7 +103,7 @@ impl Store {
     /// Returns [`StoreError::Received`] if the install is incomplete, or a disk error. The old
     /// database then stays live, unless the error requires the process to stop.
     pub fn install(&self, installer: Installer) -> Result<(), StoreError> {
-        let (number, rows) = match (installer.received()?, self.tenant) {
+        let (number, rows) = match (installer.received()?, self.tenant_id()) {
             (
                 Received::Default {
                     generation,

@@ -17,6 +17,7 @@ use crate::{
     ScratchFile, StoreError, Version,
 };
 use sqlrep_disk::Disk;
+use sqlrep_env::DatabaseId;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -139,8 +140,7 @@ pub struct Stats {
 /// A versioned page store. See the crate documentation for an overview.
 pub struct Store {
     shared: Arc<Shared>,
-    /// The ID of a tenant, or `None` for the default database.
-    tenant: Option<u64>,
+    id: DatabaseId,
     live: RwLock<Arc<Generation>>,
 }
 
@@ -183,7 +183,7 @@ impl Store {
         });
         Ok(Arc::new(Self {
             shared,
-            tenant: None,
+            id: DatabaseId::DEFAULT,
             live: RwLock::new(generation),
         }))
     }
@@ -326,7 +326,7 @@ impl Store {
     /// published.
     pub fn finish(&self, finish: Finish) -> Result<Arc<EntryEnd>, StoreError> {
         let (mut tenants, live) = (self.shared.tenants.state(), self.live());
-        let Some(id) = self.tenant else {
+        let Some(id) = self.tenant_id() else {
             return tenants.finish(&live, finish);
         };
         self.assert_current(&tenants, id);

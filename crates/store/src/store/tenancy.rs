@@ -4,19 +4,22 @@ use super::Store;
 use crate::install::unexpected;
 use crate::tenants::{self, State, TenantLimits, TenantObserver, TenantPins, TenantState};
 use crate::{Finish, InstallEnd, Installer, PageCount, Pin, PinKind, StoreError, lock};
-use sqlrep_env::Executor;
+use sqlrep_env::{DatabaseId, Executor};
 use std::sync::{Arc, RwLock, Weak};
 
 impl Store {
-    /// Returns the store of the tenant `id`, which is empty until it has finished an entry. The
-    /// store becomes stale, and must not be changed, once the tenant is removed or a snapshot is
-    /// installed.
+    /// Returns the store of the database `id`, which is empty until it has finished an entry. A
+    /// tenant's store becomes stale, and must not be changed, once the tenant is removed or a
+    /// snapshot is installed.
     ///
     /// # Errors
     ///
     /// Fails if the tenant's files are damaged, missing or unreadable.
     #[doc(hidden)]
-    pub fn tenant(&self, id: u64) -> Result<Arc<Self>, StoreError> {
+    pub fn database(self: &Arc<Self>, id: DatabaseId) -> Result<Arc<Self>, StoreError> {
+        if id == self.id {
+            return Ok(self.clone());
+        }
         let tenants = &self.shared.tenants;
         let mut opened = None;
         loop {
@@ -29,7 +32,7 @@ impl Store {
             if let Some((_, generation)) = opened.take().filter(|(of, _)| *of == name) {
                 let store = Arc::new(Self {
                     shared: self.shared.clone(),
-                    tenant: Some(id),
+                    id,
                     live: RwLock::new(generation),
                 });
                 state.stores.insert(id, Arc::downgrade(&store));
@@ -42,11 +45,17 @@ impl Store {
         }
     }
 
-    /// Returns the ID of this store's tenant, or `None` for the default database.
+    /// Returns the ID of this store's database.
     #[doc(hidden)]
     #[must_use]
-    pub const fn tenant_id(&self) -> Option<u64> {
-        self.tenant
+    pub const fn id(&self) -> DatabaseId {
+        self.id
+    }
+
+    /// Returns the ID if the database is in the list of tenants. The default database has other
+    /// files, which also record the position of all databases.
+    pub(super) fn tenant_id(&self) -> Option<DatabaseId> {
+        (self.id != DatabaseId::DEFAULT).then_some(self.id)
     }
 
     /// Sets the observer of all tenants. Only the first call has an effect.
@@ -66,7 +75,7 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn exceeded_limit(&self, before: PageCount, after: PageCount) -> Option<u64> {
-        let id = self.tenant.filter(|_| after.0 > before.0)?;
+        let id = self.tenant_id().filter(|_| after.0 > before.0)?;
         let bytes_max = lock(&self.shared.tenants.limits).as_ref()?(id);
         let bytes = u64::from(after.0) * u64::from(self.page_size().bytes());
         (bytes_max > 0 && bytes > bytes_max).then_some(bytes_max)
@@ -81,20 +90,20 @@ impl Store {
 
     fn is_current_in(&self, state: &State) -> bool {
         let current = |id| state.stores.get(&id).map(Weak::as_ptr);
-        self.tenant.is_none_or(|id| current(id) == Some(self))
+        self.tenant_id().is_none_or(|id| current(id) == Some(self))
     }
 
-    pub(super) fn assert_current(&self, state: &State, id: u64) {
+    pub(super) fn assert_current(&self, state: &State, id: DatabaseId) {
         assert!(
             self.is_current_in(state),
-            "the store of tenant {id:x} is stale"
+            "the store of tenant {id} is stale"
         );
     }
 
     /// Removes the tenant `id` with the entry that is finished next. Its files are deleted once
     /// that entry is durable and they have no readers.
     #[doc(hidden)]
-    pub fn remove_tenant(&self, id: u64) {
+    pub fn remove_tenant(&self, id: DatabaseId) {
         let mut state = self.shared.tenants.state();
         state.stores.remove(&id);
         state.record(id, None);
@@ -117,11 +126,14 @@ impl Store {
         self.shared.tenants.state().pass(index);
     }
 
-    /// Returns the committed state of the tenant `id`, without opening the tenant.
+    /// Returns the committed state of the database `id`, without opening it.
     #[doc(hidden)]
     #[must_use]
-    pub fn tenant_state(&self, id: u64) -> TenantState {
-        self.shared.tenants.state().state_of(id)
+    pub fn state_of(&self, id: DatabaseId) -> TenantState {
+        match id == self.id {
+            true => TenantState::of(&self.committed()),
+            false => self.shared.tenants.state().state_of(id),
+        }
     }
 
     /// Returns the committed states of all tenants, without opening them.
@@ -151,7 +163,7 @@ impl Store {
     /// Returns whether the files of the tenant `id` contain its committed state.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_tenant_clean(&self, id: u64) -> bool {
+    pub fn is_tenant_clean(&self, id: DatabaseId) -> bool {
         self.shared.tenants.state().clean(id).is_some()
     }
 
@@ -166,7 +178,7 @@ impl Store {
         &self,
         executor: &dyn Executor,
         snapshot: &Installer,
-        id: u64,
+        id: DatabaseId,
         end: InstallEnd,
     ) -> Result<Installer, StoreError> {
         if !snapshot.has_tenants() {
@@ -178,7 +190,7 @@ impl Store {
     pub(super) fn begin_tenant_install(
         &self,
         executor: &dyn Executor,
-        id: u64,
+        id: DatabaseId,
         end: InstallEnd,
     ) -> Result<Installer, StoreError> {
         let (disk, files) = (self.shared.options.disk.clone(), &self.shared.tenants.files);
@@ -194,7 +206,7 @@ impl Store {
     pub fn keep_tenant(
         &self,
         snapshot: &mut Installer,
-        id: u64,
+        id: DatabaseId,
         state: &TenantState,
     ) -> Result<(), StoreError> {
         let own = self.shared.tenants.state().clean(id).cloned();
@@ -205,7 +217,7 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        if let Some(id) = self.tenant {
+        if let Some(id) = self.tenant_id() {
             let stores = &mut self.shared.tenants.state().stores;
             if stores.get(&id).is_some_and(|it| it.strong_count() == 0) {
                 stores.remove(&id);

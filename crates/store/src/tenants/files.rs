@@ -10,6 +10,7 @@ use crate::memory::Memory;
 use crate::open::check_sums;
 use crate::{PageSize, StoreError, lock, retired};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
+use sqlrep_env::DatabaseId;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -34,14 +35,14 @@ pub(crate) fn file_names(disk: &dyn Disk) -> Result<Vec<String>, StoreError> {
 /// Identifies the files of one generation of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FileName {
-    pub(crate) id: u64,
+    pub(crate) id: DatabaseId,
     /// A number that is local to this node, and that no other tenant has.
     pub(crate) generation: u64,
 }
 
 impl FileName {
     pub(crate) fn stem(self) -> String {
-        format!("{DIRECTORY}/{:016x}.{}", self.id, self.generation)
+        format!("{DIRECTORY}/{}.{}", self.id, self.generation)
     }
 
     pub(crate) fn path(self, extension: &str) -> String {
@@ -52,7 +53,7 @@ impl FileName {
         let stem = (name.strip_suffix(".db")).or_else(|| name.strip_suffix(".sums"))?;
         let (id, generation) = stem.split_once('.')?;
         Some(Self {
-            id: u64::from_str_radix(id, 16).ok()?,
+            id: DatabaseId(u64::from_str_radix(id, 16).ok()?),
             generation: generation.parse().ok()?,
         })
     }
@@ -84,7 +85,7 @@ impl FileSpace {
     }
 
     /// Names a new, empty generation of a tenant, without creating its files.
-    pub(crate) fn allocate(self: &Arc<Self>, id: u64) -> Arc<TenantFiles> {
+    pub(crate) fn allocate(self: &Arc<Self>, id: DatabaseId) -> Arc<TenantFiles> {
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
         self.existing(FileName { id, generation }, TenantState::default())
     }

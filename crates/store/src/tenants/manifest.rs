@@ -21,6 +21,7 @@ use crate::table::{self, MANIFEST, TableFile};
 use crate::{Checksum, PageCount, Position, StoreError, Table};
 use bytes::{Buf, BufMut, Bytes};
 use sqlrep_disk::Disk;
+use sqlrep_env::DatabaseId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ impl Row {
         let state = &self.state;
         let Position { term, index } = state.position.unwrap_or_default();
         for field in [
-            self.name.id,
+            self.name.id.0,
             self.name.generation,
             term,
             index,
@@ -65,7 +66,10 @@ impl Row {
             mode: Bytes::copy_from_slice(bytes.split_off(..length as usize)?),
         };
         Some(Self {
-            name: FileName { id, generation },
+            name: FileName {
+                id: DatabaseId(id),
+                generation,
+            },
             state,
             journaled,
         })
@@ -73,7 +77,7 @@ impl Row {
 }
 
 /// Returns the table for `rows`. `journaled` has the numbers of pages in the journal, by ID.
-pub(crate) fn encode(rows: &Rows, journaled: BTreeMap<u64, u32>) -> Table {
+pub(crate) fn encode(rows: &Rows, journaled: BTreeMap<DatabaseId, u32>) -> Table {
     let mut all = Vec::new();
     for (id, tenant) in rows {
         let row = Row {
@@ -121,7 +125,7 @@ mod tests {
     fn encoding_is_stable() {
         let row = Row {
             name: FileName {
-                id: 0xab,
+                id: DatabaseId(0xab),
                 generation: 12,
             },
             state: TenantState {

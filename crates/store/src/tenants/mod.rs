@@ -43,6 +43,7 @@ use files::FileName;
 use pins::Pinned;
 use rpds::RedBlackTreeMapSync;
 use sqlrep_disk::Disk;
+use sqlrep_env::DatabaseId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use xxhash_rust::xxh3::xxh3_64;
@@ -89,8 +90,8 @@ impl TenantState {
 
     /// Returns this tenant's share of the checksum of all tenants. It includes the ID, because the
     /// checksums of a fork and its source would cancel each other.
-    fn digest(&self, id: u64) -> u64 {
-        let fields = [id, self.pages.0.into(), self.checksum.0].map(u64::to_le_bytes);
+    fn digest(&self, id: DatabaseId) -> u64 {
+        let fields = [id.0, self.pages.0.into(), self.checksum.0].map(u64::to_le_bytes);
         match self.pages.0 {
             0 => 0,
             _ => xxh3_64(fields.as_flattened()),
@@ -116,7 +117,7 @@ impl Row {
 }
 
 /// All tenants at one position, by ID. A clone takes constant time.
-pub(crate) type Rows = RedBlackTreeMapSync<u64, Row>;
+pub(crate) type Rows = RedBlackTreeMapSync<DatabaseId, Row>;
 
 /// What a checkpoint has to write for the tenants.
 pub(crate) struct Due {
@@ -132,11 +133,11 @@ pub(crate) struct State {
     anchored: Rows,
     durable: Rows,
     /// The tenants that have changed since the anchor. `None` marks a removed tenant.
-    changed: BTreeMap<u64, Option<Arc<Generation>>>,
+    changed: BTreeMap<DatabaseId, Option<Arc<Generation>>>,
     /// The changed tenants whose committed state isn't marked as an anchor.
-    unsettled: BTreeSet<u64>,
+    unsettled: BTreeSet<DatabaseId>,
     /// The tenants that have changed between the durable position and the anchor.
-    dirty: BTreeMap<u64, Arc<Generation>>,
+    dirty: BTreeMap<DatabaseId, Arc<Generation>>,
     /// The checksum of the tenants after the last closed entry, and its recent values with the
     /// indexes at which they began.
     digest: u64,
@@ -145,7 +146,7 @@ pub(crate) struct State {
     unclosed: BTreeMap<u64, u64>,
     /// The last closed entry, unless that is the position of the default database.
     closed: Option<u64>,
-    pub(crate) stores: BTreeMap<u64, Weak<Store>>,
+    pub(crate) stores: BTreeMap<DatabaseId, Weak<Store>>,
     pins: Vec<Weak<Pinned>>,
 }
 
@@ -244,11 +245,11 @@ impl State {
         self.committed.is_empty() && self.anchored.is_empty() && self.durable.is_empty()
     }
 
-    pub(crate) fn files_of(&self, id: u64) -> Option<Arc<TenantFiles>> {
+    pub(crate) fn files_of(&self, id: DatabaseId) -> Option<Arc<TenantFiles>> {
         self.committed.get(&id).map(|row| row.files.clone())
     }
 
-    pub(crate) fn state_of(&self, id: u64) -> TenantState {
+    pub(crate) fn state_of(&self, id: DatabaseId) -> TenantState {
         let row = self.committed.get(&id);
         row.map(|row| row.state.clone()).unwrap_or_default()
     }
@@ -258,13 +259,13 @@ impl State {
     }
 
     /// Returns the row of a tenant whose files contain its committed state.
-    pub(crate) fn clean(&self, id: u64) -> Option<&Row> {
+    pub(crate) fn clean(&self, id: DatabaseId) -> Option<&Row> {
         let is_clean = !self.changed.contains_key(&id) && !self.dirty.contains_key(&id);
         self.committed.get(&id).filter(|_| is_clean)
     }
 
     /// Records a new committed state of a tenant, or its removal.
-    pub(crate) fn record(&mut self, id: u64, generation: Option<Arc<Generation>>) {
+    pub(crate) fn record(&mut self, id: DatabaseId, generation: Option<Arc<Generation>>) {
         let row = generation.as_deref().map(Row::committed);
         let position = row.as_ref().and_then(|row| row.state.position);
         let effect = self.unclosed.entry(position.map_or(0, |at| at.index));

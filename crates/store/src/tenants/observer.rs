@@ -1,6 +1,7 @@
 //! What the owner of a store learns about its tenants, and decides for them.
 
 use crate::{EntryEnd, PageNumber};
+use sqlrep_env::DatabaseId;
 
 /// Follows the committed changes of all tenants, including those that are closed soon afterwards.
 /// The methods are called under the store's locks, before a reader can see the change, so they must
@@ -8,10 +9,10 @@ use crate::{EntryEnd, PageNumber};
 #[doc(hidden)]
 pub trait TenantObserver: Send + Sync {
     /// An entry has written or added `pages`.
-    fn changed(&self, id: u64, before: &EntryEnd, after: &EntryEnd, pages: &[PageNumber]);
+    fn changed(&self, id: DatabaseId, before: &EntryEnd, after: &EntryEnd, pages: &[PageNumber]);
 
     /// A load has replaced the tenant's database.
-    fn loaded(&self, id: u64, after: &EntryEnd);
+    fn loaded(&self, id: DatabaseId, after: &EntryEnd);
 
     /// A snapshot has replaced all tenants.
     fn replaced_all(&self);
@@ -19,4 +20,4 @@ pub trait TenantObserver: Send + Sync {
 
 /// Returns the size in bytes beyond which a tenant must not grow, or 0 if it has no limit.
 #[doc(hidden)]
-pub type TenantLimits = Box<dyn Fn(u64) -> u64 + Send + Sync>;
+pub type TenantLimits = Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>;

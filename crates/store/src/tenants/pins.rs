@@ -2,6 +2,7 @@
 
 use super::{Rows, TenantState, Tenants};
 use crate::{Pin, PinKind, StoreError, lock};
+use sqlrep_env::DatabaseId;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
@@ -18,13 +19,13 @@ pub(super) struct Pinned {
     pub(super) rows: Rows,
     pub(super) kind: PinKind,
     /// The pins of the tenants whose anchors have moved on.
-    pub(super) held: Mutex<BTreeMap<u64, Arc<Pin>>>,
+    pub(super) held: Mutex<BTreeMap<DatabaseId, Arc<Pin>>>,
 }
 
 impl Pinned {
     /// Pins a tenant whose anchor is about to move. A tenant that isn't open can only be replaced
     /// or removed, which leaves its files as they are.
-    pub(super) fn hold(&self, id: u64) {
+    pub(super) fn hold(&self, id: DatabaseId) {
         if let Some(generation) = self.rows.get(&id).and_then(|row| row.files.if_open()) {
             let pin = || {
                 Arc::new(Pin::new(generation, self.kind, |state| {
@@ -44,7 +45,10 @@ impl TenantPins {
     }
 
     /// Returns the tenants in ascending order of their IDs, beginning with the one after `last`.
-    pub fn after(&self, last: Option<u64>) -> impl Iterator<Item = (u64, &TenantState)> {
+    pub fn after(
+        &self,
+        last: Option<DatabaseId>,
+    ) -> impl Iterator<Item = (DatabaseId, &TenantState)> {
         let start = last.map_or(Bound::Unbounded, Bound::Excluded);
         let rows = self.pinned.rows.range((start, Bound::Unbounded));
         rows.map(|(id, row)| (*id, &row.state))
@@ -55,7 +59,7 @@ impl TenantPins {
     /// # Errors
     ///
     /// Fails if the tenant's files are damaged or can't be read.
-    pub fn pin(&self, id: u64) -> Result<Arc<Pin>, StoreError> {
+    pub fn pin(&self, id: DatabaseId) -> Result<Arc<Pin>, StoreError> {
         let Pinned { rows, kind, held } = &*self.pinned;
         let generation = rows[&id].files.open()?;
         // No anchor moves under this lock.
@@ -72,7 +76,7 @@ impl TenantPins {
     /// # Errors
     ///
     /// Returns the first damage that it finds, or a disk error.
-    pub fn verify(&self, id: u64) -> Result<(), StoreError> {
+    pub fn verify(&self, id: DatabaseId) -> Result<(), StoreError> {
         let pin = self.pin(id)?;
         let damaged = pin.generation.damaged_pages(&pin.end)?;
         // Reading the page again returns its error, unless the cause was the pin's revocation.

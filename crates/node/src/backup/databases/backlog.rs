@@ -3,6 +3,7 @@
 //! Invariant: a database is waiting, being uploaded, or both, from its first change until an upload
 //! that began after its last change has succeeded. It has at most one upload at a time.
 
+use sqlrep_core::DatabaseId;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How much an upload may rely on the manifest. A higher value includes the lower ones.
@@ -35,38 +36,38 @@ impl Pending {
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    waiting: BTreeMap<u64, Pending>,
-    running: BTreeMap<u64, Pending>,
+    waiting: BTreeMap<DatabaseId, Pending>,
+    running: BTreeMap<DatabaseId, Pending>,
     /// The waiting databases that are neither running nor have failed, in order of arrival.
-    ready: VecDeque<u64>,
+    ready: VecDeque<DatabaseId>,
     /// The waiting databases whose last upload failed, with the error.
-    failed: BTreeMap<u64, String>,
+    failed: BTreeMap<DatabaseId, String>,
     /// The failed databases that haven't been queued again.
-    resting: Vec<u64>,
+    resting: Vec<DatabaseId>,
 }
 
 impl Backlog {
-    pub(super) fn add(&mut self, id: u64, pending: Pending) {
+    pub(super) fn add(&mut self, id: DatabaseId, pending: Pending) {
         if !self.merge(id, pending) && !self.running.contains_key(&id) {
             self.ready.push_back(id);
         }
     }
 
     /// Returns whether the database was waiting already.
-    fn merge(&mut self, id: u64, pending: Pending) -> bool {
+    fn merge(&mut self, id: DatabaseId, pending: Pending) -> bool {
         let old = self.waiting.get(&id).copied();
         (self.waiting).insert(id, old.map_or(pending, |old| old.and(pending)));
         old.is_some()
     }
 
     /// Begins the next upload.
-    pub(super) fn start(&mut self) -> Option<(u64, Pending)> {
+    pub(super) fn start(&mut self) -> Option<(DatabaseId, Pending)> {
         let (id, pending) = self.waiting.remove_entry(&self.ready.pop_front()?)?;
         self.running.insert(id, pending);
         Some((id, pending))
     }
 
-    pub(super) fn succeed(&mut self, id: u64) {
+    pub(super) fn succeed(&mut self, id: DatabaseId) {
         self.running.remove(&id);
         self.failed.remove(&id);
         if self.waiting.contains_key(&id) {
@@ -75,7 +76,7 @@ impl Backlog {
     }
 
     /// Ends an upload, which waits for [`retry`](Self::retry).
-    pub(super) fn fail(&mut self, id: u64, error: String) {
+    pub(super) fn fail(&mut self, id: DatabaseId, error: String) {
         if let Some(pending) = self.running.remove(&id) {
             let care = pending.care.max(Care::Inspect);
             self.merge(id, Pending { care, ..pending });
@@ -92,7 +93,7 @@ impl Backlog {
         !self.ready.is_empty()
     }
 
-    pub(super) fn contains(&self, id: u64) -> bool {
+    pub(super) fn contains(&self, id: DatabaseId) -> bool {
         self.waiting.contains_key(&id) || self.running.contains_key(&id)
     }
 
@@ -120,31 +121,37 @@ mod tests {
     fn a_failed_or_running_database_holds_back_the_index_but_not_the_others() {
         let from = |first, care| Pending { first, care };
         let mut backlog = Backlog::default();
-        backlog.add(1, from(10, Care::Trust));
-        assert_eq!(backlog.start(), Some((1, from(10, Care::Trust))));
-        backlog.add(1, from(20, Care::Trust));
-        backlog.add(2, from(21, Care::Trust));
-        assert_eq!(backlog.start().map(|next| next.0), Some(2));
-        backlog.fail(1, "lost".to_owned());
-        backlog.succeed(2);
-        backlog.add(1, from(22, Care::Trust));
+        backlog.add(DatabaseId(1), from(10, Care::Trust));
+        assert_eq!(
+            backlog.start(),
+            Some((DatabaseId(1), from(10, Care::Trust)))
+        );
+        backlog.add(DatabaseId(1), from(20, Care::Trust));
+        backlog.add(DatabaseId(2), from(21, Care::Trust));
+        assert_eq!(backlog.start().map(|next| next.0.0), Some(2));
+        backlog.fail(DatabaseId(1), "lost".to_owned());
+        backlog.succeed(DatabaseId(2));
+        backlog.add(DatabaseId(1), from(22, Care::Trust));
         assert_eq!(
             (backlog.start(), backlog.complete_up_to(30)),
             (None, Some(9))
         );
         backlog.retry();
-        assert_eq!(backlog.start(), Some((1, from(10, Care::Inspect))));
+        assert_eq!(
+            backlog.start(),
+            Some((DatabaseId(1), from(10, Care::Inspect)))
+        );
         assert_eq!(backlog.failures(), Some((1, "lost")));
-        backlog.add(1, from(25, Care::Trust));
-        backlog.succeed(1);
+        backlog.add(DatabaseId(1), from(25, Care::Trust));
+        backlog.succeed(DatabaseId(1));
         assert_eq!(
             (backlog.failures(), backlog.complete_up_to(30)),
             (None, Some(24))
         );
-        assert_eq!(backlog.start().map(|next| next.0), Some(1));
-        backlog.succeed(1);
+        assert_eq!(backlog.start().map(|next| next.0.0), Some(1));
+        backlog.succeed(DatabaseId(1));
         assert_eq!(backlog.complete_up_to(30), Some(30));
-        backlog.add(3, from(0, Care::Snapshot));
+        backlog.add(DatabaseId(3), from(0, Care::Snapshot));
         assert_eq!(backlog.complete_up_to(30), None);
     }
 }

@@ -9,6 +9,7 @@ use super::upload::task_failed;
 use crate::backup::manager::BackupManager;
 use sqlrep_backup::BackupError;
 use sqlrep_backup::databases::find_incomplete;
+use sqlrep_core::DatabaseId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -20,10 +21,10 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 const SHORT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Census {
-    running: JoinSet<Result<Vec<u64>, BackupError>>,
+    running: JoinSet<Result<Vec<DatabaseId>, BackupError>>,
     began: Instant,
     interval: Duration,
-    suspects: BTreeSet<u64>,
+    suspects: BTreeSet<DatabaseId>,
 }
 
 impl Census {
@@ -67,7 +68,7 @@ impl Census {
     }
 
     /// Records that a database needs a repair. Returns whether the last listing lacked its files.
-    pub(super) fn record_damage(&mut self, id: u64) -> bool {
+    pub(super) fn record_damage(&mut self, id: DatabaseId) -> bool {
         self.interval = SHORT_INTERVAL;
         self.suspects.remove(&id)
     }

@@ -7,6 +7,7 @@ use crate::backup::manager::BackupManager;
 use futures_util::{StreamExt, stream};
 use sqlrep_backup::databases::{Listed, database_store, find_damage, read_cluster_manifest};
 use sqlrep_backup::{BackupError, Damage, Provenance};
+use sqlrep_core::DatabaseId;
 use sqlrep_env::{Capacity, Retry};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 /// Backups that can't be restored.
 pub(in crate::backup) struct Damaged {
     /// The IDs of the databases. It is empty if the manifest is damaged.
-    pub(in crate::backup) ids: Vec<u64>,
+    pub(in crate::backup) ids: Vec<DatabaseId>,
     pub(in crate::backup) what: String,
 }
 

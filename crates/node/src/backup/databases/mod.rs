@@ -110,7 +110,7 @@ impl BackupManager {
         let catalog = self.member.catalog().borrow().clone();
         catalog
             .live()
-            .any(|row| self.tenants.state(row.binding.id.0).pages.0 > 0)
+            .any(|row| self.tenants.state(row.binding.id).pages.0 > 0)
     }
 
     async fn wait_for_databases(&self) -> Result<(), BackupError> {

@@ -34,7 +34,7 @@ impl Rows {
         let is_own = writer.stamp().is_some_and(|it| it.cluster == cluster.0);
         let catalog = manager.member.catalog().borrow().clone();
         // A restored cluster continues the rows of its predecessor.
-        let is_known = |id: &u64| catalog.get(DatabaseId(*id)).is_some();
+        let is_known = |id: &DatabaseId| catalog.get(*id).is_some();
         let is_related = writer
             .required()
             .owners
@@ -54,18 +54,18 @@ impl Rows {
         }
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<&Listed> {
+    pub(super) fn get(&self, id: DatabaseId) -> Option<&Listed> {
         self.writer.manifest().databases.get(&id)
     }
 
     /// Returns whether the catalog that the rows follow has this database.
-    pub(super) fn knows(&self, id: u64) -> bool {
-        (self.catalog.as_ref()).is_some_and(|it| it.0.get(DatabaseId(id)).is_some())
+    pub(super) fn knows(&self, id: DatabaseId) -> bool {
+        (self.catalog.as_ref()).is_some_and(|it| it.0.get(id).is_some())
     }
 
     /// Returns the entry that gave a database its name, if the manifest doesn't list it yet.
-    pub(super) fn unlisted_since(&self, id: u64) -> Option<u64> {
-        let row = self.catalog.as_ref()?.0.get(DatabaseId(id))?;
+    pub(super) fn unlisted_since(&self, id: DatabaseId) -> Option<u64> {
+        let row = self.catalog.as_ref()?.0.get(id)?;
         self.get(id).is_none().then_some(row.binding.since.0)
     }
 
@@ -95,15 +95,15 @@ impl Rows {
         let rows = || catalog.live().chain(catalog.deleted());
         self.last_named = rows().map(|row| row.binding.since.0).max().unwrap_or(0);
         let listed = self.writer.manifest().databases.keys().copied();
-        let purged = listed.filter(|id| catalog.get(DatabaseId(*id)).is_none());
-        let ids: Vec<u64> = rows().map(|row| row.binding.id.0).chain(purged).collect();
+        let purged = listed.filter(|id| catalog.get(*id).is_none());
+        let ids: Vec<DatabaseId> = rows().map(|row| row.binding.id).chain(purged).collect();
         for id in ids {
             self.update(id, self.get(id).and_then(|row| row.upload));
         }
     }
 
     /// Records the newest file of a database, whose backup then needs a visit.
-    pub(super) fn record(&mut self, id: u64, upload: Option<Upload>) {
+    pub(super) fn record(&mut self, id: DatabaseId, upload: Option<Upload>) {
         let before = self.get(id).and_then(|row| row.upload);
         self.update(id, upload);
         if upload.is_some() && upload != before {
@@ -117,12 +117,9 @@ impl Rows {
         }
     }
 
-    fn update(&mut self, id: u64, upload: Option<Upload>) {
+    fn update(&mut self, id: DatabaseId, upload: Option<Upload>) {
         let (old, now_ms) = (self.get(id).cloned(), self.manager.now_ms());
-        let current = self
-            .catalog
-            .as_ref()
-            .and_then(|it| it.0.get(DatabaseId(id)));
+        let current = self.catalog.as_ref().and_then(|it| it.0.get(id));
         let new = match (current, old) {
             (None, None) => return,
             (None, Some(old)) => {
@@ -159,7 +156,7 @@ impl Rows {
     }
 
     /// Sets the time of a database's next visit.
-    pub(super) fn schedule(&mut self, id: u64, due_ms: Option<i64>) {
+    pub(super) fn schedule(&mut self, id: DatabaseId, due_ms: Option<i64>) {
         if let Some(row) = self.get(id).cloned() {
             self.writer.set(id, Some(Listed { due_ms, ..row }));
         }
@@ -171,7 +168,7 @@ impl Rows {
                 || row.checksum() == self.manager.tenants.state(row.id).checksum.0
         };
         let is_listed = |row: &DatabaseRow| {
-            let listed = self.get(row.binding.id.0);
+            let listed = self.get(row.binding.id);
             listed.is_some_and(|row| row.is_live() && is_current(row))
         };
         (self.catalog.as_ref()).is_some_and(|it| it.0.live().all(is_listed))

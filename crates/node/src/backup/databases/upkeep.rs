@@ -11,7 +11,7 @@ use sqlrep_backup::databases::{
     Listed, Need, Upkeep, Upload, database_store, delete_all, maintain,
 };
 use sqlrep_backup::{BackupError, VerifyError};
-use sqlrep_core::ClusterId;
+use sqlrep_core::{ClusterId, DatabaseId};
 use sqlrep_env::Capacity;
 use sqlrep_service::{Task, TaskOutcome};
 use std::collections::BTreeSet;
@@ -35,13 +35,13 @@ pub(super) enum Done {
     Verified(Option<String>),
 }
 
-pub(super) type Finished = (u64, Result<Done, BackupError>);
+pub(super) type Finished = (DatabaseId, Result<Done, BackupError>);
 
 pub(super) struct Jobs {
     manager: Arc<BackupManager>,
     cluster: ClusterId,
     pub(super) running: JoinSet<Finished>,
-    busy: BTreeSet<u64>,
+    busy: BTreeSet<DatabaseId>,
     census: Census,
     /// The number of the last period in which a verification was considered.
     verified: i64,

@@ -8,7 +8,7 @@ use crate::backup::manager::BackupManager;
 use crate::backup::tenant_tracker::TenantView;
 use sqlrep_backup::databases::{Upload, database_store, find_damage, resume};
 use sqlrep_backup::{BackupError, Damage, Provenance, Stamp, Txid, Writer, losses};
-use sqlrep_core::{ClusterId, ReadLevel};
+use sqlrep_core::{ClusterId, DatabaseId, ReadLevel};
 use std::sync::Arc;
 
 /// Whether a majority can confirm that this node is the leader.
@@ -22,7 +22,7 @@ pub(super) enum Raft {
 pub(super) struct TenantBackup {
     pub(super) manager: Arc<BackupManager>,
     pub(super) cluster: ClusterId,
-    pub(super) id: u64,
+    pub(super) id: DatabaseId,
     /// The newest file according to the manifest.
     pub(super) listed: Option<Upload>,
 }

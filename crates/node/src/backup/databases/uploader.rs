@@ -29,7 +29,7 @@ const POLL_MIN: Duration = Duration::from_millis(5);
 /// Maximum time between two iterations of the loop, which also drives the maintenance.
 const TICK: Duration = Duration::from_secs(5);
 
-type Uploaded = (u64, Result<Option<Upload>, BackupError>);
+type Uploaded = (DatabaseId, Result<Option<Upload>, BackupError>);
 
 /// Why the loop continues.
 #[derive(PartialEq, Eq)]
@@ -125,7 +125,7 @@ impl Uploader {
         for id in catalog
             .live()
             .chain(catalog.deleted())
-            .map(|row| row.binding.id.0)
+            .map(|row| row.binding.id)
         {
             let state = self.manager.tenants.state(id);
             let stored = self.rows.get(id).map_or(0, |row| row.checksum());
@@ -186,7 +186,7 @@ impl Uploader {
     }
 
     /// Stores everything once, and repairs the `damaged` databases.
-    pub(super) async fn finish(&mut self, damaged: &[u64]) -> Result<(), BackupError> {
+    pub(super) async fn finish(&mut self, damaged: &[DatabaseId]) -> Result<(), BackupError> {
         self.collect();
         for &id in damaged {
             // If the repair fails, this visit makes the next leader repeat it.
@@ -251,7 +251,7 @@ impl Uploader {
         }
     }
 
-    fn spawn(&mut self, id: u64, care: Care) {
+    fn spawn(&mut self, id: DatabaseId, care: Care) {
         let backup = TenantBackup {
             manager: self.manager.clone(),
             cluster: self.cluster,
@@ -264,7 +264,7 @@ impl Uploader {
 
     fn record(&mut self, (id, result): Uploaded) {
         let catalog = self.manager.member.catalog().borrow().clone();
-        match (result, catalog.get(DatabaseId(id))) {
+        match (result, catalog.get(id)) {
             // A purged database looks empty, but its backup must stay listed.
             (Ok(None) | Err(_), None) => {}
             (Ok(upload), _) => {

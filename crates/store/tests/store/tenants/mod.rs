@@ -5,6 +5,7 @@ mod model;
 use crate::model::{SIZE, options, page};
 use model::{History, Workload, assert_contents, position};
 use sqlrep_disk::{Disk, Fault, Loss, SimulatedDisk};
+use sqlrep_env::DatabaseId;
 use sqlrep_store::{
     Change, Finish, Metadata, Options, PageCount, PinKind, Store, StoreError, inspect,
 };
@@ -108,9 +109,9 @@ fn a_failure_of_any_call_loses_no_durable_data() {
 }
 
 /// Writes the same two pages to each of `ids`, one entry each.
-fn write(root: &Store, ids: impl IntoIterator<Item = u64>) {
+fn write(root: &Arc<Store>, ids: impl IntoIterator<Item = u64>) {
     for id in ids {
-        let tenant = root.tenant(id).unwrap();
+        let tenant = root.database(DatabaseId(id)).unwrap();
         let pages = [1, 2].map(|number| (page(number), vec![7; SIZE as usize].into()));
         let (pages, count) = (pages.into(), PageCount(2));
         let version = tenant.publish(Change { pages, count }).unwrap();
@@ -149,14 +150,22 @@ fn a_checkpoint_contains_no_entry_that_was_finished_early() {
     };
     for (last, durable, pages_kept) in [(2, 1, 2), (3, 3, 1)] {
         let (disk, root) = checkpointed([1]);
-        let tenant = root.tenant(1).unwrap();
+        let tenant = root.database(DatabaseId(1)).unwrap();
         let (pages, count) = (Default::default(), PageCount(1));
         finish(&tenant, 3, tenant.publish(Change { pages, count }).unwrap());
         (2..=last).for_each(|index| finish(&root, index, root.committed().version));
         crate::model::checkpoint(&root).unwrap();
         let restarted = Store::open(roomy(&disk.crash(Loss::Everything))).unwrap();
         assert_eq!(restarted.committed().position, Some(position(durable)));
-        assert_eq!(restarted.tenant(1).unwrap().committed().pages.0, pages_kept);
+        assert_eq!(
+            restarted
+                .database(DatabaseId(1))
+                .unwrap()
+                .committed()
+                .pages
+                .0,
+            pages_kept
+        );
     }
 }
 
@@ -180,7 +189,7 @@ fn a_checkpoint_on_a_full_disk_fails_before_it_commits_and_succeeds_later() {
                 (2, 2)
             };
             assert_eq!(pin.end().position, Some(position(index)));
-            (1..=last).for_each(|id| tenants.verify(id).unwrap());
+            (1..=last).for_each(|id| tenants.verify(DatabaseId(id)).unwrap());
         }
     }
 }
@@ -193,12 +202,12 @@ fn a_missing_or_damaged_file_is_never_an_empty_database() {
         let path = format!("db/tenants/0000000000000001.1.{extension}");
         disk.flip(&path, 3, 1);
         let (_, tenants) = Store::open(roomy(&disk)).unwrap().pin_all(PinKind::Backup);
-        assert!(tenants.verify(1).unwrap_err().is_damage());
+        assert!(tenants.verify(DatabaseId(1)).unwrap_err().is_damage());
         assert_eq!(inspect(&roomy(&disk)).errors.len(), 1);
         disk.remove(&path).unwrap();
         let root = Store::open(roomy(&disk)).unwrap();
-        assert!(is_damage(root.tenant(1)));
-        assert_eq!(root.tenant(2).unwrap().committed().pages.0, 2);
+        assert!(is_damage(root.database(DatabaseId(1))));
+        assert_eq!(root.database(DatabaseId(2)).unwrap().committed().pages.0, 2);
     }
     for lost in ["db/1/main.tenants.2", "db/current"] {
         let disk = checkpointed(1..=2).0.crash(Loss::Nothing);

@@ -2,7 +2,7 @@
 
 use crate::model::{Pages, Random, SIZE, checksum, metadata, options, page};
 use sqlrep_disk::SimulatedDisk;
-use sqlrep_env::InlineExecutor;
+use sqlrep_env::{DatabaseId, InlineExecutor};
 use sqlrep_store::{
     Change, Checkpoint, Finish, InstallEnd, Installer, Metadata, PageCount, Pin, PinKind, Position,
     Progress, Store, StoreError, TenantPins, TenantState, Version,
@@ -44,7 +44,7 @@ pub(super) fn assert_contents(root: &Arc<Store>, all: &All) -> Result<(), StoreE
         let store = if id == 0 {
             root.clone()
         } else {
-            root.tenant(id)?
+            root.database(DatabaseId(id))?
         };
         assert_pin(
             &store.pin(PinKind::Sql),
@@ -114,7 +114,7 @@ impl<'a> Workload<'a> {
     fn store(&self, id: u64) -> Result<Arc<Store>, StoreError> {
         match id {
             0 => Ok(self.root.clone()),
-            _ => self.root.tenant(id),
+            _ => self.root.database(DatabaseId(id)),
         }
     }
 
@@ -125,7 +125,7 @@ impl<'a> Workload<'a> {
             9 | 10 => self.settle(),
             11 if id != 0 => {
                 self.index += 1;
-                self.root.remove_tenant(id);
+                self.root.remove_tenant(DatabaseId(id));
                 self.all.remove(&id);
                 self.unsettled.remove(&id);
                 self.finish_entry(None)
@@ -210,7 +210,7 @@ impl<'a> Workload<'a> {
             position: position(self.index),
             version,
             side: metadata(self.index),
-            anchor: !self.unsettled.contains(&store.tenant_id().unwrap_or(0)),
+            anchor: !self.unsettled.contains(&store.id().0),
         };
         store.finish(finish).map(drop)
     }
@@ -275,17 +275,26 @@ impl<'a> Workload<'a> {
         for id in 1..=TENANTS {
             match self.random.below(4) {
                 0 => drop(self.all.remove(&id)),
-                1 | 2 if self.root.is_tenant_clean(id) => {
-                    let state = self.root.tenant_state(id);
+                1 | 2 if self.root.is_tenant_clean(DatabaseId(id)) => {
+                    let state = self.root.state_of(DatabaseId(id));
                     let other = TenantState::default();
-                    assert!(self.root.keep_tenant(&mut installer, id, &other).is_err());
-                    self.root.keep_tenant(&mut installer, id, &state)?;
+                    assert!(
+                        self.root
+                            .keep_tenant(&mut installer, DatabaseId(id), &other)
+                            .is_err()
+                    );
+                    self.root
+                        .keep_tenant(&mut installer, DatabaseId(id), &state)?;
                 }
                 _ => {
                     let (pages, _) = self.changed(id);
                     let end = install_end(self.index - 1, &pages, Metadata::default());
-                    let mut tenant =
-                        (self.root).receive_tenant(&InlineExecutor, &installer, id, end)?;
+                    let mut tenant = (self.root).receive_tenant(
+                        &InlineExecutor,
+                        &installer,
+                        DatabaseId(id),
+                        end,
+                    )?;
                     fill(&mut tenant, &pages)?;
                     installer.add_tenant(tenant)?;
                     self.all.insert(id, pages);
@@ -304,10 +313,10 @@ impl<'a> Workload<'a> {
             assert_pin(pin, expected)?;
         }
         if let Some((tenants, all)) = &self.snapshot {
-            let ids = Vec::from_iter(tenants.after(None).map(|(id, _)| id));
+            let ids = Vec::from_iter(tenants.after(None).map(|(id, _)| id.0));
             assert_eq!(ids, Vec::from_iter(all.range(1..).map(|(id, _)| *id)));
             for id in ids {
-                assert_pin(&*tenants.pin(id)?, &all[&id])?;
+                assert_pin(&*tenants.pin(DatabaseId(id))?, &all[&id])?;
             }
         }
         Ok(())

@@ -59,7 +59,7 @@ pub(super) async fn restore_all(store: &Arc<MemoryStore>) -> Vec<(String, u64, b
             Some((store, plan)) => values(store, plan).await,
             None => Vec::new(),
         };
-        all.push((row.name.clone(), row.id, row.is_live(), values));
+        all.push((row.name.clone(), row.id.0, row.is_live(), values));
     }
     all
 }
@@ -98,7 +98,7 @@ pub(super) fn world_with_backup(size: u64) -> (World, Arc<MemoryStore>) {
 }
 
 pub(super) async fn path_of(node: &Node, name: &str) -> String {
-    database_path(catalog(node).describe(name).await.unwrap().id.0)
+    database_path(catalog(node).describe(name).await.unwrap().id)
 }
 
 fn count(store: &MemoryStore, path: &str, level: Level) -> usize {
@@ -185,7 +185,7 @@ fn a_fork_is_not_listed_before_its_pages_are_stored() {
         insert(&nodes[0], "a", 1).await;
         back_up(&nodes[0]).await;
         let id = catalog(&nodes[0]).fork("a", "fork").await.unwrap();
-        store.contents().failing = Some(database_path(id.0));
+        store.contents().failing = Some(database_path(id));
         catalog(&nodes[0]).rename("a", "renamed").await.unwrap();
         sleep(LIMIT).await;
         assert_eq!(sums(&store).await, named([("renamed", 1)]));
@@ -381,7 +381,7 @@ fn idle_databases_cause_no_requests_and_a_purged_one_expires() {
             assert_eq!(count(&store, &gone, Level::SNAPSHOTS), 1);
             sleep(minutes(50)).await;
             assert!(!store.contents().files.keys().any(|key| key.0 == gone));
-            assert!(!manifest(&store).await.databases.contains_key(&id.0));
+            assert!(!manifest(&store).await.databases.contains_key(&id));
             assert_eq!(
                 [Level::CHANGES, Level::SNAPSHOTS].map(|it| count(&store, &first, it)),
                 [1, 1]
