@@ -4,14 +4,13 @@ use crate::Dqlite;
 use crate::failure::{Failure, code};
 use sqlrep_core::CatalogError;
 use sqlrep_service::QueryOptions;
-use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, NamedDatabase};
+use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, Handle};
 use sqlrep_sql::{Outcome, Request};
-use std::sync::Arc;
 
-/// A further database that a connection has opened.
+/// The database that a connection has opened.
 pub(crate) struct Opened {
     pub(crate) name: String,
-    pub(crate) database: Arc<dyn NamedDatabase>,
+    pub(crate) database: Handle,
 }
 
 /// How the cluster interprets a name.
@@ -35,15 +34,22 @@ impl Dqlite {
         }
     }
 
-    /// Opens a database, and creates it if necessary. Returns `None` for the default one.
-    pub(crate) async fn open(&self, name: &str) -> Result<Option<Opened>, Failure> {
+    /// Opens a database, and creates it if necessary.
+    pub(crate) async fn open(&self, name: &str) -> Result<Opened, Failure> {
+        let name = self.resolve(name).await?.to_owned();
+        let database = self.handles.open(&name).await?;
+        Ok(Opened { name, database })
+    }
+
+    /// Returns the name that the client's database has in the catalog.
+    async fn resolve<'n>(&self, name: &'n str) -> Result<&'n str, Failure> {
         // A new leader may not have applied the setting yet.
         if let Some(catalog) = self.admin.catalog() {
             catalog.is_enabled().await?;
         }
         let catalog = match self.meaning(name) {
             Meaning::Further(catalog) => catalog,
-            Meaning::Default => return Ok(None),
+            Meaning::Default => return Ok(DEFAULT_DATABASE),
             Meaning::OnlyDatabase => {
                 if let Some(other) = self.names.add(name) {
                     tracing::warn!(
@@ -53,7 +59,7 @@ impl Dqlite {
                          same database unless the cluster setting databases is on"
                     );
                 }
-                return Ok(None);
+                return Ok(DEFAULT_DATABASE);
             }
         };
         // This node's catalog may still have a database that was deleted through another node.
@@ -61,8 +67,7 @@ impl Dqlite {
             Err(DatabaseError::NotFound) => self.create(catalog, name).await?,
             found => drop(found?),
         }
-        let (name, database) = (name.to_owned(), catalog.open(name).await?);
-        Ok(Some(Opened { name, database }))
+        Ok(name)
     }
 
     async fn create(&self, catalog: &dyn Catalog, name: &str) -> Result<(), Failure> {
@@ -83,8 +88,9 @@ impl Dqlite {
 
     async fn default_has_tables(&self) -> Result<bool, Failure> {
         let request = Request::query("SELECT 1 FROM sqlite_schema LIMIT 1");
-        let response = self
-            .database
+        let default = self.handles.open(DEFAULT_DATABASE).await?;
+        let response = default
+            .sql
             .query(request, QueryOptions::linearizable())
             .await;
         let outcomes = response.map_err(DatabaseError::from)?.reply.outcomes;

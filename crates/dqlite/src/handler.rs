@@ -13,6 +13,7 @@ use sqlrep_connection::{Connection, Options, Output, Rows, State, parameter_name
 use sqlrep_env::Reservation;
 use sqlrep_lexer::StatementKind;
 use sqlrep_service::Backup;
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_sql::{Parameter, Statement, Value};
 use std::sync::atomic::Ordering;
 
@@ -30,9 +31,7 @@ const DATABASE: u64 = 0;
 pub(crate) struct RequestHandler<'a> {
     dqlite: &'a Dqlite,
     sqlite: Connection<'a>,
-    is_open: bool,
-    /// The open database, unless that is the default one.
-    further: Option<Opened>,
+    opened: Option<Opened>,
     deletion: Deletion,
     /// Whether this node acts as the leader, because the real leader has no dqlite port.
     acts_as_leader: bool,
@@ -55,8 +54,7 @@ impl<'a> RequestHandler<'a> {
         Self {
             dqlite,
             sqlite: dqlite.connector.connect(state, options),
-            is_open: false,
-            further: None,
+            opened: None,
             deletion: Deletion::default(),
             acts_as_leader: false,
             prepared: Prepared::default(),
@@ -86,9 +84,9 @@ impl<'a> RequestHandler<'a> {
         if !self.acts_as_leader && matches!(request, Request::Open { .. }) {
             self.acts_as_leader = matches!(self.dqlite.leader().await, Leader::Here { .. });
         }
-        if !self.acts_as_leader && self.is_open {
+        if !self.acts_as_leader && self.opened.is_some() {
             self.sqlite.reset().await;
-            (self.is_open, self.deletion) = (false, Deletion::default());
+            (self.opened, self.deletion) = (None, Deletion::default());
             self.prepared = Prepared::default();
         }
         self.acts_as_leader
@@ -179,7 +177,7 @@ impl<'a> RequestHandler<'a> {
     }
 
     async fn open(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
-        if self.is_open {
+        if self.opened.is_some() {
             let text = "a database for this connection is already open";
             return Err(Failure::new(code::BUSY, text));
         }
@@ -191,23 +189,18 @@ impl<'a> RequestHandler<'a> {
             return Err(Failure::new(code::ERROR, text));
         }
         self.select(name).await?;
-        self.is_open = true;
         Ok(response::database())
     }
 
     async fn select(&mut self, name: &str) -> Result<(), Failure> {
         let opened = Box::pin(self.dqlite.open(name)).await?;
-        let database = match &opened {
-            Some(opened) => opened.database.clone(),
-            None => self.dqlite.database.clone(),
-        };
-        self.sqlite.switch_to(database).await;
-        self.further = opened;
+        self.sqlite.switch_to(opened.database.sql.clone()).await;
+        self.opened = Some(opened);
         Ok(())
     }
 
     fn check(&self, database: u64) -> Result<(), Failure> {
-        let is_known = self.is_open && database == DATABASE;
+        let is_known = self.opened.is_some() && database == DATABASE;
         let unknown = || Failure::new(code::NOT_FOUND, "no database opened");
         is_known.then_some(()).ok_or_else(unknown)
     }
@@ -215,7 +208,10 @@ impl<'a> RequestHandler<'a> {
     /// Opens the name again if its database was deleted or renamed, because pools keep their
     /// connections. In dqlite, such a connection sees an empty database.
     async fn follow_name(&mut self) -> Result<(), Failure> {
-        let lost = self.further.as_ref().filter(|it| !it.database.has_name());
+        let lost = self
+            .opened
+            .as_ref()
+            .filter(|it| !it.database.admin.has_name());
         match lost.filter(|_| self.sqlite.is_autocommit()) {
             Some(lost) => Box::pin(self.select(&lost.name.clone())).await,
             None => Ok(()),
@@ -224,7 +220,7 @@ impl<'a> RequestHandler<'a> {
 
     /// Handles `PRAGMA delete_database`, which takes effect at the transaction's COMMIT.
     fn request_deletion(&mut self) -> Result<Output, Failure> {
-        if self.further.is_none() {
+        if (self.opened.as_ref()).is_none_or(|it| it.name == DEFAULT_DATABASE) {
             let text = "PRAGMA delete_database isn't allowed in the default database";
             return Err(Failure::new(code::AUTH, text));
         }
@@ -235,10 +231,10 @@ impl<'a> RequestHandler<'a> {
     /// Deletes the database in place of a COMMIT, so that no other write can come in between.
     async fn commit_deletion(&mut self) -> Result<Output, Failure> {
         let opened = self
-            .further
+            .opened
             .as_ref()
-            .expect("only a further database can be deleted");
-        let deleted = opened.database.delete().await;
+            .expect("only an open database can be deleted");
+        let deleted = opened.database.admin.delete().await;
         self.deletion = Deletion::default();
         let rolled_back = self
             .sqlite

@@ -53,6 +53,7 @@ pub use sqlrep_access::Tls;
 use names::Names;
 use sqlrep_connection::{Connector, Limits};
 use sqlrep_env::{Entropy, MemoryBudget};
+use sqlrep_service::catalog::Handles;
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -99,7 +100,7 @@ impl Default for Options {
 /// A node's handler for the dqlite protocol.
 pub struct Dqlite {
     connector: Connector,
-    database: Arc<dyn Database>,
+    handles: Handles,
     admin: Arc<dyn Admin>,
     names: Names,
     /// The value set by the WEIGHT request, which cluster management tools use to choose leaders.
@@ -123,7 +124,7 @@ impl Dqlite {
         limits.rows_bytes_max = options.rows_bytes_max;
         Self {
             connector: Connector::new(database.clone(), admin.clone(), limits),
-            database,
+            handles: Handles::new(database, admin.clone()),
             admin,
             names: Names::default(),
             weight: AtomicU64::new(0),

@@ -7,6 +7,7 @@ use crate::response::Server;
 use crate::{Dqlite, names};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_service::{
     Backup, BackupFormat, BackupOptions, ClientProtocol, FileError, Role, Status,
 };
@@ -171,11 +172,11 @@ impl Dqlite {
 
     /// Returns this node's database as a SQLite file, and the file's size.
     pub(crate) async fn dump(&self, name: &str) -> Result<(Backup, u64), Failure> {
-        let named = match self.meaning(name) {
+        let name = match self.meaning(name) {
             _ if name.len() > names::BYTES_MAX => return Err(Failure::no_database()),
-            Meaning::Further(catalog) => Some(catalog.open(name).await?),
-            Meaning::Default => None,
-            Meaning::OnlyDatabase if self.names.is_known(name) => None,
+            Meaning::Further(_) => name,
+            Meaning::Default => DEFAULT_DATABASE,
+            Meaning::OnlyDatabase if self.names.is_known(name) => DEFAULT_DATABASE,
             Meaning::OnlyDatabase => return Err(Failure::no_database()),
         };
         let options = BackupOptions {
@@ -187,10 +188,8 @@ impl Dqlite {
             wait_max: MEMBERSHIP_TIMEOUT,
         };
         let failed = |error: FileError| Failure::new(code::IO, error.to_string());
-        let backup = match named {
-            Some(database) => database.backup(options).await.map_err(failed)?,
-            None => self.admin.backup(options).await.map_err(failed)?,
-        };
+        let database = self.handles.open(name).await?;
+        let backup = database.admin.backup(options).await.map_err(failed)?;
         let unknown = || Failure::new(code::IO, "failed to dump the database: its size is unknown");
         let bytes = backup.bytes.ok_or_else(unknown)?;
         Ok((backup, bytes))

@@ -13,7 +13,7 @@ use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use sqlrep_env::{Env, MemoryBudget};
 use sqlrep_hrana::{Hrana, Limits};
-use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, NamedDatabase};
+use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, Handle, Handles};
 use sqlrep_service::{Database, Role};
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -29,6 +29,7 @@ const ITEMS_PER_OBJECT: usize = 4;
 /// Dispatches requests to their handlers, and holds the state that the handlers share.
 pub(crate) struct Router {
     pub(crate) api: Api,
+    handles: Handles,
     pub(crate) local_addr: SocketAddr,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) browsers: BrowserPolicy,
@@ -51,12 +52,12 @@ impl Router {
         let header = |text: &str| HeaderValue::from_str(text).ok();
         let status = api.admin.status();
         let traffic = MemoryBudget::new(api.options.traffic_bytes_max);
-        let (database, queued) = (api.database.clone(), api.options.queue.clone());
         Self {
+            handles: Handles::new(api.database.clone(), api.admin.clone()),
             database_domain: (access.database_domain.as_ref())
                 .map(|domain| domain.trim_matches('.').to_ascii_lowercase()),
             served_by: header(&status.http_address),
-            queue: Queue::new(database, queued, status.started_unix_ms),
+            queue: Queue::new(api.options.queue.clone(), status.started_unix_ms),
             allow_origin: api.options.allow_origin.as_deref().and_then(header),
             limiter: ClientLimiter::new(
                 api.options.caller.clone(),
@@ -104,41 +105,27 @@ impl Router {
         Ok(self.api.admin.catalog().ok_or(DatabaseError::Disabled)?)
     }
 
-    /// Looks up a database. Returns `None` for the default one.
-    pub(crate) async fn open(
-        &self,
-        name: &str,
-    ) -> Result<Option<Arc<dyn NamedDatabase>>, ApiError> {
-        if name == DEFAULT_DATABASE {
-            return Ok(None);
-        }
-        let opened = self.catalog()?.open(name).await;
-        opened
-            .map(Some)
-            .map_err(|error| ApiError::of_database(name, error))
-    }
-
-    /// Returns the further database of an authorized request, or `None` for the default one.
-    pub(crate) async fn named<'c>(
-        &self,
-        call: &'c Call<'_>,
-    ) -> Result<Option<&'c Arc<dyn NamedDatabase>>, ApiError> {
-        if let Some(handle) = call.handle.get() {
-            return Ok(Some(handle));
-        }
-        let opened = self.open(&call.database).await?;
-        Ok(opened.map(|handle| call.handle.get_or_init(|| handle)))
+    /// Looks up a database.
+    pub(crate) async fn open(&self, name: &str) -> Result<Handle, ApiError> {
+        let opened = self.handles.open(name).await;
+        opened.map_err(|error| ApiError::of_database(name, error))
     }
 
     /// Returns the database of an authorized request.
+    pub(crate) async fn selected<'c>(&'c self, call: &'c Call<'_>) -> Result<&'c Handle, ApiError> {
+        if let Some(handle) = self.handles.permanent(&call.database).or(call.handle.get()) {
+            return Ok(handle);
+        }
+        let handle = self.open(&call.database).await?;
+        Ok(call.handle.get_or_init(|| handle))
+    }
+
+    /// Like [`selected`](Self::selected), for a request that only runs SQL.
     pub(crate) async fn database<'c>(
         &'c self,
         call: &'c Call<'_>,
     ) -> Result<&'c dyn Database, ApiError> {
-        Ok(match self.named(call).await? {
-            Some(named) => &**named,
-            None => &*self.api.database,
-        })
+        Ok(&*self.selected(call).await?.sql)
     }
 
     /// Sets `X-Rqlite-Served-By` to the leader's Raft address if the request was forwarded, or else

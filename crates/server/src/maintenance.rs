@@ -4,7 +4,7 @@
 use crate::options::{Seed, ServerOptions};
 use sqlrep_core::DatabaseId;
 use sqlrep_node::Node;
-use sqlrep_service::catalog::{DatabaseError, DatabaseInfo, NamedDatabase};
+use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, DatabaseInfo, NamedDatabase};
 use sqlrep_service::{Database, Role, Task, TaskOutcome, WriteOptions};
 use sqlrep_sql::{Outcome, Request};
 use std::collections::BTreeMap;
@@ -44,13 +44,6 @@ enum Job {
 }
 
 impl Job {
-    async fn run_on_default(self, node: &Node) -> Result<(), String> {
-        match self {
-            Self::Vacuum => node.vacuum().await.map_err(|error| error.to_string()),
-            Self::Optimize => optimize(&*node.database()).await,
-        }
-    }
-
     async fn run_on(self, database: &dyn NamedDatabase) -> Result<(), String> {
         match self {
             Self::Vacuum => database.vacuum().await.map_err(|error| error.to_string()),
@@ -76,7 +69,11 @@ async fn repeat(node: &Node, job: Job, interval: Option<Duration>) {
             node.report_task(task, TaskOutcome::Idle);
             continue;
         }
-        let default = job.run_on_default(node).await;
+        // As in rqlite, the default database is visited even if it hasn't changed.
+        let default = match node.catalog().open(DEFAULT_DATABASE).await {
+            Ok(database) => job.run_on(&*database).await,
+            Err(error) => Err(error.to_string()),
+        };
         let outcome = match default.and(run_on_further(node, job, &mut visited).await) {
             Ok(()) => {
                 tracing::debug!("automatic {statement} completed");

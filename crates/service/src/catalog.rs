@@ -2,13 +2,13 @@
 //!
 //! This module is internal to sqlrep.
 
-use crate::{
-    Backup, BackupOptions, ByteStream, ChangeFeed, Database, FileError, LoadOptions, Loaded,
-    RewindOptions, Rewound,
-};
+mod handle;
+
+pub use handle::{DatabaseAdmin, Handle, Handles};
+
+use crate::{Database, FileError};
 use async_trait::async_trait;
-use sqlrep_core::{Binding, CatalogError, DatabaseId, DatabaseRow, ReadError, Retry};
-use sqlrep_sql::Counters;
+use sqlrep_core::{CatalogError, DatabaseId, DatabaseRow, ReadError, Retry};
 use std::io::Read;
 use std::sync::Arc;
 
@@ -95,6 +95,9 @@ pub enum DatabaseError {
     /// The operation isn't possible for the default database.
     #[error("the default database can't be renamed, deleted or limited")]
     Default,
+    /// The implementation has no change feed.
+    #[error("this database has no change feed")]
+    NoFeed,
     /// The catalog wasn't changed, or the outcome is unknown.
     #[error(transparent)]
     Change(#[from] CatalogError),
@@ -115,6 +118,7 @@ impl DatabaseError {
             | Self::InvalidName(_)
             | Self::InvalidLimit
             | Self::NotFound
+            | Self::NoFeed
             | Self::Default => Retry::Useless,
             Self::Change(error) => error.retry(),
             Self::Read(error) => error.retry(),
@@ -182,40 +186,12 @@ pub struct Imported {
     pub checksum: u64,
 }
 
-/// One database. Once a call has reached it, the handle never reaches another one, even if the
-/// database loses its name. Calls then fail.
+/// One database of a node's catalog. Once a call has reached it, no call reaches another one, even
+/// if the database loses its name. Calls then fail.
 #[async_trait]
-pub trait NamedDatabase: Database {
-    /// Returns the database that the next call reaches, unless this node's catalog is outdated.
-    fn binding(&self) -> Binding;
-
-    /// Returns false once this node knows that the database has lost its name.
-    fn has_name(&self) -> bool;
-
-    /// Returns the feed of the database that has the name now. Its reads fail once that changes.
-    async fn change_feed(&self) -> Result<Arc<dyn ChangeFeed>, DatabaseError>;
-
-    /// Deletes this database, and fails if it has lost its name.
-    async fn delete(&self) -> Result<(), DatabaseError>;
-
+pub trait NamedDatabase: Database + DatabaseAdmin {
     /// Compacts the database like `VACUUM`, but preserves the rowids of all tables.
     async fn vacuum(&self) -> Result<(), FileError>;
-
-    /// See [`Admin::backup`](crate::Admin::backup).
-    async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError>;
-
-    /// See [`Admin::load_with_counters`](crate::Admin::load_with_counters).
-    async fn load(
-        &self,
-        file: Box<dyn ByteStream>,
-        options: LoadOptions,
-    ) -> Result<(Loaded, Counters), FileError>;
-
-    /// See [`Admin::missing_parts`](crate::Admin::missing_parts).
-    async fn missing_parts(&self) -> Result<Vec<String>, FileError>;
-
-    /// See [`Admin::rewind`](crate::Admin::rewind).
-    async fn rewind(&self, options: RewindOptions) -> Result<Rewound, FileError>;
 }
 
 /// Finds and changes the databases of a cluster. Every call sees the changes that had completed

@@ -4,11 +4,12 @@ use crate::error::{Error, Result};
 use sqlrep_connection::{Connector, Limits};
 use sqlrep_core::{IdempotencyKey, LogIndex};
 use sqlrep_env::{Entropy, Env};
+use sqlrep_service::catalog::Handles;
 use sqlrep_service::{Admin, Database, Role};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{RwLock, Semaphore, watch};
+use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -35,7 +36,7 @@ pub(crate) struct Backend {
     pub(crate) stage: watch::Sender<Result<Stage>>,
     /// Every call holds a shared lock, so that a shutdown can wait for the calls in flight.
     pub(crate) calls: RwLock<()>,
-    pub(crate) transactions: Semaphore,
+    pub(crate) handles: Handles,
     /// The newest write through this node, which reads at every level must see.
     pub(crate) written: watch::Sender<Option<LogIndex>>,
     entropy: Arc<dyn Entropy>,
@@ -47,12 +48,12 @@ impl Backend {
         // The node limits results while it can still roll the statement back.
         limits.rows_bytes_max = usize::MAX;
         Self {
+            handles: Handles::new(database.clone(), admin.clone()),
             connector: Connector::new(database, admin.clone(), limits),
             admin,
             runtime,
             stage: watch::Sender::new(Ok(Stage::Started)),
             calls: RwLock::new(()),
-            transactions: Semaphore::new(QUEUED_TRANSACTIONS_MAX as usize),
             written: watch::Sender::new(None),
             entropy: Env::real().entropy,
         }

@@ -53,12 +53,12 @@ pub enum ReadLevel {
 #[derive(Clone)]
 pub struct Database {
     node: Lifecycle,
-    named: Option<Arc<Named>>,
+    named: Arc<Named>,
     settings: Settings,
 }
 
 impl Database {
-    pub(crate) fn new(node: Lifecycle, named: Option<Arc<Named>>) -> Self {
+    pub(crate) fn new(node: Lifecycle, named: Arc<Named>) -> Self {
         let settings = Settings {
             level: sqlrep_core::ReadLevel::Linearizable,
             timeout: DEFAULT_TIMEOUT,
@@ -177,8 +177,8 @@ impl Database {
         }
     }
 
-    fn name(&self) -> Option<&str> {
-        self.named.as_ref().map(|named| named.name.as_str())
+    fn name(&self) -> &str {
+        &self.named.name
     }
 
     fn backend(&self) -> Result<Arc<Backend>> {
@@ -205,7 +205,7 @@ impl Database {
             let call = backend.run(Box::pin(async move {
                 let _call = own.calls.try_read().map_err(|_| Error::Stopped)?;
                 let mut session = Session::new(&own, settings);
-                session.select(named.as_deref()).await?;
+                session.select(&named).await?;
                 session.run_alone(work).await
             }));
             match call.await {

@@ -1,20 +1,29 @@
-//! The further databases of a cluster.
+//! Opens, creates and deletes databases by name.
 
 use crate::backend::{Backend, QUEUED_TRANSACTIONS_MAX, Stage};
 use crate::database::{DEFAULT_TIMEOUT, Database};
 use crate::error::{Error, Result};
 use crate::{Node, Pending};
-use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, NamedDatabase};
+use sqlrep_service::catalog::{Catalog, DatabaseError, Handle};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// What the clones of a handle to a further database share. It holds no resource of the node.
+/// What the clones of a handle to a database share. It holds no resource of the node.
 #[derive(Debug)]
 pub(crate) struct Named {
     pub(crate) name: String,
-    /// Takes the place of [`Backend::transactions`], so that other databases don't wait.
+    /// Limits the write transactions that wait for this database's writer.
     pub(crate) transactions: Semaphore,
+}
+
+impl Named {
+    pub(crate) fn new(name: &str) -> Arc<Self> {
+        Arc::new(Self {
+            name: name.to_owned(),
+            transactions: Semaphore::new(QUEUED_TRANSACTIONS_MAX as usize),
+        })
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -46,10 +55,10 @@ impl Node {
 
     fn act(&self, action: Action, name: &str) -> Pending<'static, Database> {
         let (lifecycle, name) = (self.lifecycle.clone(), name.to_owned());
-        let named = (name != DEFAULT_DATABASE).then(|| Named {
-            name: name.clone(),
-            transactions: Semaphore::new(QUEUED_TRANSACTIONS_MAX as usize),
-        });
+        let named = match name == self.default.name {
+            true => self.default.clone(),
+            false => Named::new(&name),
+        };
         Box::pin(async move {
             let backend = lifecycle.borrow().clone()?;
             let own = backend.clone();
@@ -60,19 +69,18 @@ impl Node {
             });
             let done = done.await;
             done.ok_or_else(|| Error::interrupted(&Error::Stopped))??;
-            Ok(Database::new(lifecycle, named.map(Arc::new)))
+            Ok(Database::new(lifecycle, named))
         })
     }
 }
 
 impl Backend {
     /// Looks up the database that has `name` now.
-    pub(crate) async fn open(
-        &self,
-        name: &str,
-        deadline: Instant,
-    ) -> Result<Arc<dyn NamedDatabase>> {
-        self.with_catalog(name, deadline, |catalog| catalog.open(name))
+    pub(crate) async fn open(&self, name: &str, deadline: Instant) -> Result<Handle> {
+        if let Some(handle) = self.handles.permanent(name) {
+            return Ok(handle.clone());
+        }
+        self.with_catalog(name, deadline, |_| self.handles.open(name))
             .await
     }
 

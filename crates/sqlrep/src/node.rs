@@ -5,10 +5,13 @@ use crate::backend::{Lifecycle, wait_for_end};
 use crate::database::{DEFAULT_TIMEOUT, Database};
 use crate::error::{Error, Result};
 use crate::host::{Endpoints, Host};
+use crate::named::Named;
 use sqlrep_core::NodeId;
 use sqlrep_service::Role;
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::sync::{oneshot, watch};
 
@@ -19,6 +22,7 @@ use tokio::sync::{oneshot, watch};
 pub struct Node {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) endpoints: Endpoints,
+    pub(crate) default: Arc<Named>,
     stop: oneshot::Receiver<()>,
     /// The thread to wait for on drop.
     thread: Option<JoinHandle<()>>,
@@ -51,6 +55,7 @@ impl Node {
             Ok(endpoints) => Ok(Self {
                 lifecycle,
                 endpoints,
+                default: Named::new(DEFAULT_DATABASE),
                 stop,
                 thread,
             }),
@@ -61,7 +66,7 @@ impl Node {
     /// Returns a handle to the default database. Handles don't keep the node running.
     #[must_use]
     pub fn database(&self) -> Database {
-        Database::new(self.lifecycle.clone(), None)
+        Database::new(self.lifecycle.clone(), self.default.clone())
     }
 
     /// Returns the node's ID.

@@ -75,10 +75,7 @@ impl<'a> Session<'a> {
         let mut options = Options::default();
         options.client = "the embedding application".to_owned();
         let state = State::default().with_foreign_keys(true);
-        let mut connection = backend.connector.connect(state, options);
-        if let Some(index) = *backend.written.borrow() {
-            connection.observe_index(index);
-        }
+        let connection = backend.connector.connect(state, options);
         Self {
             backend,
             settings,
@@ -87,15 +84,13 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Makes a new session use a further database, if there is one.
-    pub(crate) async fn select(&mut self, named: Option<&Named>) -> Result<()> {
-        if let Some(named) = named {
-            let deadline = Instant::now() + self.settings.timeout;
-            let database = self.backend.open(&named.name, deadline).await?;
-            self.connection.switch_to(database).await;
-            if let Some(index) = *self.backend.written.borrow() {
-                self.connection.observe_index(index);
-            }
+    /// Makes a new session use the database that has this name now.
+    pub(crate) async fn select(&mut self, named: &Named) -> Result<()> {
+        let deadline = Instant::now() + self.settings.timeout;
+        let database = self.backend.open(&named.name, deadline).await?;
+        self.connection.switch_to(database.sql).await;
+        if let Some(index) = *self.backend.written.borrow() {
+            self.connection.observe_index(index);
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ pub(crate) type NextSender = oneshot::Sender<Result<Next>>;
 
 pub(crate) struct TransactionTask {
     pub(crate) backend: Arc<Backend>,
-    pub(crate) named: Option<Arc<Named>>,
+    pub(crate) named: Arc<Named>,
     pub(crate) settings: Settings,
     pub(crate) access: Access,
 }
@@ -96,7 +96,7 @@ impl TransactionTask {
             // Where transactions are optimistic, short ones could otherwise starve a long one.
             (Access::Write, _) => QUEUED_TRANSACTIONS_MAX,
         };
-        let turns = (self.named.as_ref()).map_or(&self.backend.transactions, |it| &it.transactions);
+        let turns = &self.named.transactions;
         let turn = timeout_at(deadline, turns.acquire_many(permits)).await;
         Ok(Some(
             turn.map_err(|_| timed_out())?
@@ -106,7 +106,7 @@ impl TransactionTask {
 
     async fn begin(&self, session: &mut Session<'_>, deadline: Instant) -> Result<()> {
         let begin = async {
-            session.select(self.named.as_deref()).await?;
+            session.select(&self.named).await?;
             if self.access == Access::Read {
                 return session.send(&Statement::text(BEGIN_READ)).await;
             }

@@ -20,6 +20,8 @@ use hyper::StatusCode;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use sqlrep_changes::Cursor;
+use sqlrep_core::DatabaseId;
+use sqlrep_service::catalog::DatabaseAdmin;
 use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions};
 use sqlrep_sql::{Outcome, Reply, SqlError, Written};
 use std::io;
@@ -109,10 +111,8 @@ async fn download(
     options: BackupOptions,
 ) -> Result<Response, ApiError> {
     let is_sql = options.format == BackupFormat::Sql;
-    let mut backup = match router.named(call).await? {
-        Some(database) => database.backup(options).await?,
-        None => router.api.admin.backup(options).await?,
-    };
+    let database = &router.selected(call).await?.admin;
+    let mut backup = database.backup(options).await?;
     // A dump can fail because of the schema, and only the status can report that.
     let first = match is_sql {
         true => backup.pieces.next().await.map_err(FileError::Failed)?,
@@ -134,19 +134,19 @@ async fn download(
     if let Some(bytes) = backup.bytes {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
     }
+    let id = database.binding().id;
     let catalog = router
         .api
         .admin
         .catalog()
-        .filter(|_| call.handle.get().is_none());
+        .filter(|_| id == DatabaseId::DEFAULT);
     if catalog.is_some_and(|catalog| catalog.watch().borrow().live().next().is_some()) {
         headers.insert("x-sqlrep-other-databases", HeaderValue::from_static("true"));
     }
     let cluster = router.api.admin.cluster();
     set_index_header(&mut response, backup.index.into());
     set_cluster_header(&mut response, cluster);
-    let database = call.handle.get().map_or(0, |it| it.binding().id.0);
-    let position = Cursor::end_of(backup.index.0, cluster.0 ^ database);
+    let position = Cursor::end_of(backup.index.0, cluster.0 ^ id.0);
     set_position_header(&mut response, position);
     router.served_by(&mut response, None);
     Ok(response)
@@ -154,11 +154,8 @@ async fn download(
 
 /// Returns what the loaded schema needs and this node lacks. The load has succeeded, so a failure
 /// to find out is only a warning too.
-async fn load_warnings(router: &Router, call: &Call<'_>) -> Vec<String> {
-    let found = match call.handle.get() {
-        Some(database) => database.missing_parts().await,
-        None => router.api.admin.missing_parts().await,
-    };
+async fn load_warnings(database: &dyn DatabaseAdmin) -> Vec<String> {
+    let found = database.missing_parts().await;
     found.unwrap_or_else(|error| vec![format!("failed to check the loaded schema: {error}")])
 }
 
@@ -194,10 +191,8 @@ where
         only_file,
         ..LoadOptions::default()
     };
-    let loaded = match router.named(call).await? {
-        Some(database) => database.load(file, options).await,
-        None => router.api.admin.load_with_counters(file, options).await,
-    };
+    let database = &*router.selected(call).await?.admin;
+    let loaded = database.load(file, options).await;
     let (result, outcome, index) = match loaded {
         Ok((loaded, counters)) => {
             let written = Outcome::Written(Written {
@@ -216,7 +211,7 @@ where
         Err(error) => return Err(error.into()),
     };
     let warnings = match index {
-        Some(_) => load_warnings(router, call).await,
+        Some(_) => load_warnings(database).await,
         None => Vec::new(),
     };
     let mut response = if only_file && warnings.is_empty() {

@@ -23,10 +23,7 @@ pub(crate) async fn handle(
         return Err(ApiError::BadRequest(text.to_owned()));
     }
     router.redirect(call).await?;
-    let rewound = match router.named(call).await? {
-        Some(database) => database.rewind(options).await?,
-        None => router.api.admin.rewind(options).await?,
-    };
+    let rewound = router.selected(call).await?.admin.rewind(options).await?;
     let time = Timestamp::from_millisecond(rewound.unix_ms).ok();
     let mut result = json!({
         "txid": format!("{:016x}", rewound.txid),

@@ -24,6 +24,7 @@ use hyper::body::Frame;
 use hyper::header::{ACCEPT, CACHE_CONTROL, CONNECTION, HeaderName, HeaderValue};
 use request::{StreamRequest, TableFilter};
 use sqlrep_core::{ReadBound, ReadLevel, Retry};
+use sqlrep_service::catalog::DatabaseError;
 use sqlrep_service::{Database, FeedError, QueryOptions};
 use sqlrep_sql::{Outcome, Request, Value};
 use std::sync::atomic::Ordering;
@@ -87,15 +88,17 @@ async fn open(
     consumer: Consumer,
     request: StreamRequest,
 ) -> Result<ChangeStream, ApiError> {
-    let feed = match router.named(call).await? {
-        Some(named) => named
-            .change_feed()
-            .await
-            .map_err(|error| ApiError::of_database(&call.database, error))?,
-        None => router.api.admin.change_feed().ok_or(FeedError::Disabled)?,
-    };
+    let database = router.selected(call).await?;
+    let feed = database
+        .admin
+        .change_feed()
+        .await
+        .map_err(|error| match error {
+            DatabaseError::NoFeed => FeedError::Disabled.into(),
+            error => ApiError::of_database(&call.database, error),
+        })?;
     let slot = router.streams.admit()?;
-    let warnings = warn_of_unknown_tables(router.database(call).await?, &request.tables).await;
+    let warnings = warn_of_unknown_tables(&*database.sql, &request.tables).await;
     ChangeStream::open(feed, slot, consumer, request, &warnings).await
 }
 

@@ -18,7 +18,7 @@ use crate::QueueOptions;
 use batch::{Batch, Completion};
 use serde_json::{Value, json};
 use sqlrep_core::{DatabaseId, LogIndex, WriteError};
-use sqlrep_service::catalog::NamedDatabase;
+use sqlrep_service::catalog::Handle;
 use sqlrep_service::{Admin, Database};
 use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
@@ -44,11 +44,11 @@ const BATCH_REQUESTS_MAX: usize = 4096;
 /// Maximum number of databases that have queued writes at once.
 const LANES_MAX: usize = 1024;
 
-/// Time after which the idle lane of a further database ends.
+/// Time after which an idle lane ends.
 const LANE_IDLE: Duration = Duration::from_millis(100);
 
-/// A database under one name. The default database has `None`.
-type LaneKey = Option<(DatabaseId, LogIndex)>;
+/// A database under one name.
+type LaneKey = (DatabaseId, LogIndex);
 
 /// Each database has its own *lane*: a channel and a task that writes. A database whose writer is
 /// busy thus delays no other.
@@ -72,7 +72,6 @@ struct Counts {
 
 /// A node's write queue.
 pub(crate) struct Queue {
-    database: Arc<dyn Database>,
     options: QueueOptions,
     state: Arc<Mutex<State>>,
     /// The most recent sequence number. It is initialized from the node's start time, so that the
@@ -89,9 +88,8 @@ fn random_id() -> u64 {
 }
 
 impl Queue {
-    pub(crate) fn new(database: Arc<dyn Database>, options: QueueOptions, started_ms: u64) -> Self {
+    pub(crate) fn new(options: QueueOptions, started_ms: u64) -> Self {
         Self {
-            database,
             options,
             state: Arc::default(),
             next: Mutex::new(started_ms.saturating_mul(1_000_000)),
@@ -104,23 +102,22 @@ impl Queue {
     fn sender(
         &self,
         admin: &Arc<dyn Admin>,
-        named: Option<&Arc<dyn NamedDatabase>>,
+        database: &Handle,
     ) -> Result<mpsc::Sender<Queued>, WriteError> {
-        let key = named
-            .map(|it| it.binding())
-            .map(|binding| (binding.id, binding.since));
+        let binding = database.admin.binding();
+        let key = (binding.id, binding.since);
         let mut state = lock(&self.state);
         match state.lanes.get(&key) {
             Some(sender) => return Ok(sender.clone()),
             None if state.is_closed => return Err(WriteError::Stopped),
-            None if key.is_some() && state.lanes.len() >= LANES_MAX => {
+            None if state.lanes.len() >= LANES_MAX => {
                 return Err(WriteError::Overloaded);
             }
             None => {}
         }
         let (sender, queued) = mpsc::channel(self.options.requests_max);
         let writer = Writer {
-            database: named.map_or_else(|| self.database.clone(), |named| named.clone()),
+            database: database.sql.clone(),
             admin: admin.clone(),
             options: self.options.clone(),
             counts: self.counts.clone(),
@@ -138,11 +135,11 @@ impl Queue {
     pub(crate) async fn push(
         &self,
         admin: &Arc<dyn Admin>,
-        named: Option<&Arc<dyn NamedDatabase>>,
+        database: &Handle,
         mut queued: Queued,
         until: Instant,
     ) -> Result<u64, WriteError> {
-        let sender = self.sender(admin, named)?;
+        let sender = self.sender(admin, database)?;
         let slot = timeout_at(until, sender.reserve()).await;
         let slot = slot.map_err(|_| WriteError::Overloaded)?;
         let slot = slot.map_err(|_| WriteError::Stopped)?;
@@ -214,7 +211,7 @@ impl Writer {
     /// Returns the next request, or `None` once the lane has ended.
     async fn next(&self, queued: &mut mpsc::Receiver<Queued>) -> Option<Queued> {
         let (key, state) = &self.lane;
-        while key.is_some() {
+        loop {
             if let Ok(next) = timeout(LANE_IDLE, queued.recv()).await {
                 return next;
             }
@@ -228,7 +225,6 @@ impl Writer {
                 return None;
             }
         }
-        queued.recv().await
     }
 
     /// Adds queued requests to `batch` until it is full or the batching delay expires. Returns a

@@ -10,9 +10,9 @@ use crate::response::ApiError;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method};
 use params::Params;
-use sqlrep_service::catalog::NamedDatabase;
+use sqlrep_service::catalog::Handle;
 use std::borrow::Cow;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 const CANCEL_KEY: HeaderName = HeaderName::from_static("x-sqlrep-cancel-key");
 
@@ -23,9 +23,9 @@ pub(crate) struct Call<'a> {
     pub(crate) path: &'a str,
     pub(crate) full_path: &'a str,
     /// The name of the database that the request concerns.
-    pub(crate) database: Cow<'a, str>,
-    /// The handle of a further database, once the request has been authorized and has needed it.
-    pub(crate) handle: OnceLock<Arc<dyn NamedDatabase>>,
+    pub(crate) database: Cow<'static, str>,
+    /// That database, once the request has been authorized and has had to look it up.
+    pub(crate) handle: OnceLock<Handle>,
     pub(crate) raw_query: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
     pub(crate) params: Params<'a>,

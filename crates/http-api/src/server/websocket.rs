@@ -123,8 +123,8 @@ impl Upgrade {
 struct Client<'a> {
     router: &'a Router,
     selector: Selector,
-    /// The name of the database, and its handler unless it is the default one.
-    selected: OnceCell<(Cow<'static, str>, Option<Hrana>)>,
+    /// The name of the database, and its handler.
+    selected: OnceCell<(Cow<'static, str>, Hrana)>,
 }
 
 impl Client<'_> {
@@ -135,10 +135,7 @@ impl Client<'_> {
         }
         let name = router.select(&self.selector, login).await?;
         let rights = router.authorizer.driver_rights(login, &name).await?;
-        let hrana = router
-            .open(&name)
-            .await?
-            .map(|it| router.hrana.for_database(it));
+        let hrana = router.hrana.for_database(router.open(&name).await?.sql);
         self.selected.get_or_init(async || (name, hrana)).await;
         Ok(rights)
     }
@@ -159,6 +156,6 @@ impl Authenticator for Client<'_> {
     }
 
     fn selected(&self) -> Option<&Hrana> {
-        self.selected.get()?.1.as_ref()
+        Some(&self.selected.get()?.1)
     }
 }

@@ -124,11 +124,10 @@ where
     let key = key.transpose().map_err(|_| {
         ApiError::BadRequest("invalid Idempotency-Key: expected printable ASCII".to_owned())
     })?;
-    let named = router.named(call).await?;
-    let named = named.map(|database| router.hrana.for_database(database.clone()));
-    Ok(named
-        .as_ref()
-        .unwrap_or(&router.hrana)
+    let database = router.selected(call).await?.sql.clone();
+    Ok(router
+        .hrana
+        .for_database(database)
         .handle_http_with(call.path, &body, key, rights, options)
         .await)
 }

@@ -55,7 +55,7 @@ pub(crate) async fn accept(
         _reservation: reservation,
         done: waits.then_some(done),
     };
-    let target = router.named(call).await?;
+    let target = router.selected(call).await?;
     let number = router
         .queue
         .push(&router.api.admin, target, queued, until)

@@ -1,4 +1,4 @@
-//! The handle of a further database, which holds none of its resources.
+//! The handle of a database, which holds none of its resources.
 //!
 //! Invariant: once a call has reached a database, no later call reaches another one. Before that,
 //! the handle follows its name, because it was looked up in a catalog that may have been outdated.
@@ -10,8 +10,8 @@ use crate::files::find_missing_parts;
 use crate::peer::{SessionCall, unopened};
 use crate::session::SessionRouter;
 use sqlrep_async_impl::async_impl;
-use sqlrep_core::{Binding, IdempotencyKey, ReadError, WriteError};
-use sqlrep_service::catalog::{DatabaseError, NamedDatabase};
+use sqlrep_core::{Binding, DatabaseId, IdempotencyKey, ReadError, WriteError};
+use sqlrep_service::catalog::{DatabaseAdmin, DatabaseError, NamedDatabase};
 use sqlrep_service::monitor::Listing;
 use sqlrep_service::{
     Backup, BackupOptions, ByteStream, CallNumber, ChangeFeed, CommitName, Committed,
@@ -104,6 +104,9 @@ impl Named {
 
     /// Looks the name up again, after `failed` has turned out to be outdated on some node.
     async fn rebind(&self, failed: Binding) -> Result<(), ReadError> {
+        if failed.id == DatabaseId::DEFAULT {
+            return Ok(());
+        }
         self.tenants.refresh().await?;
         let (found, mut target) = (self.tenants.find(&self.name), self.target());
         match found {
@@ -192,6 +195,13 @@ impl Named {
 
 #[async_impl]
 impl NamedDatabase for Named {
+    async fn vacuum(&self) -> Result<(), FileError> {
+        Box::pin(self.current(false).await?.vacuum.run()).await
+    }
+}
+
+#[async_impl]
+impl DatabaseAdmin for Named {
     fn binding(&self) -> Binding {
         self.target().binding
     }
@@ -208,10 +218,6 @@ impl NamedDatabase for Named {
 
     async fn delete(&self) -> Result<(), DatabaseError> {
         self.tenants.delete(self.binding()).await.map(drop)
-    }
-
-    async fn vacuum(&self) -> Result<(), FileError> {
-        Box::pin(self.current(false).await?.vacuum.run()).await
     }
 
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
