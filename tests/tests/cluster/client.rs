@@ -48,6 +48,8 @@ pub(crate) struct Client {
     pub(crate) http: String,
     /// Timeout for each request.
     limit: Duration,
+    /// The start of every path, which selects the database.
+    prefix: String,
 }
 
 impl Client {
@@ -55,19 +57,20 @@ impl Client {
         Self {
             http: http.to_owned(),
             limit: LIMIT,
+            prefix: crate::mode::database().map_or_else(String::new, |name| format!("/dbs/{name}")),
         }
     }
 
     /// Returns a client of the same node with another request timeout.
     pub(crate) fn with_timeout(&self, limit: Duration) -> Self {
         Self {
-            http: self.http.clone(),
             limit,
+            ..self.clone()
         }
     }
 
     fn url(&self, path: &str) -> String {
-        format!("http://{}{path}", self.http)
+        format!("http://{}{}{path}", self.http, self.prefix)
     }
 
     pub(crate) fn get(&self, path: &str) -> Option<(u16, String)> {

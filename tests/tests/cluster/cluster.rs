@@ -1,5 +1,6 @@
 //! A local cluster, and the invariants that tests verify on it.
 
+use crate::mode::database;
 use crate::process::{NodeProcess, free_addresses};
 use crate::waiting::{LIMIT, until, until_within};
 use serde_json::Value;
@@ -29,10 +30,15 @@ impl Cluster {
             .zip(addresses.chunks_exact(2))
             .map(|(id, pair)| NodeProcess::new(id, temp_dir.path(), &pair[0], &pair[1]))
             .collect();
+        let databases = database().map(|_| &"--databases");
         Self {
             nodes,
             temp_dir,
-            flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
+            flags: flags
+                .iter()
+                .chain(databases)
+                .map(|&flag| flag.to_owned())
+                .collect(),
         }
     }
 
@@ -82,6 +88,14 @@ impl Cluster {
             until_within(limit, &format!("node {} is ready", node.id), || {
                 node.is_ready().then_some(())
             });
+        }
+        if let Some(name) = database() {
+            let path = format!("/v1/namespaces/{name}/create");
+            let created = self.nodes[0].send(&path, "{}").unwrap();
+            assert!(
+                created.status == 200 || created.text.contains("exists"),
+                "{created:?}"
+            );
         }
     }
 

@@ -2,7 +2,7 @@
 //! `cargo xtask dqlite` runs third-party dqlite clients.
 
 use crate::cluster::Cluster;
-use crate::mode::test_in_both_modes;
+use crate::mode::test_protocol;
 use crate::process::free_addresses;
 use crate::waiting::{LIMIT, until};
 use std::io::{Read, Write};
@@ -250,7 +250,7 @@ fn dqlite_port_cannot_be_combined_with_passwords() {
     );
 }
 
-test_in_both_modes!(
+test_protocol!(
     client_finds_the_leader_before_and_after_a_transfer,
     concurrent_updates_are_not_lost,
     busy_timeout_limits_the_wait_for_the_writer,

@@ -3,7 +3,7 @@
 
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::mode::test_in_both_modes;
+use crate::mode::test_protocol;
 use crate::process::NodeProcess;
 use serde_json::{Value, json};
 
@@ -409,7 +409,7 @@ fn stream_writes_again_after_its_idempotency_keys_have_expired() {
     assert_eq!(idle.count(), "4");
 }
 
-test_in_both_modes!(
+test_protocol!(
     writers_wait_instead_of_failing_at_commit,
     foreign_keys_are_enforced_unless_the_connection_disables_them,
     temp_tables_keep_their_exact_content,

@@ -4,7 +4,7 @@
 use crate::client::{Client, Response};
 use crate::cluster::Cluster;
 use crate::load::writers;
-use crate::mode::test_in_both_modes;
+use crate::mode::test_protocol;
 use crate::trap::{Hold, MARK};
 use crate::waiting::{pause, until};
 use serde_json::{Value, json};
@@ -253,7 +253,7 @@ fn transfer_leadership(cluster: &mut Cluster, at: usize) {
     });
 }
 
-test_in_both_modes!(
+test_protocol!(
     retries_with_a_key_write_exactly_once_despite_failover,
     #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
     retry_of_a_write_in_flight_is_replayed_after_failover,

@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 thread_local! {
     static SELECTED: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static DATABASE: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
 /// Returns the mode of the current test, as a value of `--mode`. Call it on the test's own thread.
@@ -51,4 +52,29 @@ macro_rules! test_in_both_modes {
     };
 }
 
-pub(crate) use test_in_both_modes;
+/// Returns the named database that the current test's clusters create and its clients select.
+pub(crate) fn database() -> Option<&'static str> {
+    DATABASE.get()
+}
+
+/// Makes the rest of the current test use the database that dqlite's test clients open.
+pub(crate) fn select_named_database() {
+    DATABASE.set(Some("app"));
+}
+
+/// Like [`test_in_both_modes`], and also declares `named::NAME`, which uses a named database.
+macro_rules! test_protocol {
+    ($($(#[$attribute:meta])* $name:ident),+ $(,)?) => {
+        crate::mode::test_in_both_modes!($($(#[$attribute])* $name),+);
+        mod named {$(
+            #[test]
+            $(#[$attribute])*
+            fn $name() {
+                crate::mode::select_named_database();
+                super::$name();
+            }
+        )+}
+    };
+}
+
+pub(crate) use {test_in_both_modes, test_protocol};

@@ -1,7 +1,7 @@
 //! The guarantees of each read level, on each node.
 
 use crate::cluster::Cluster;
-use crate::mode::test_in_both_modes;
+use crate::mode::test_protocol;
 use crate::waiting::until;
 use serde_json::json;
 use std::io::{Read, Write};
@@ -151,7 +151,7 @@ fn resumed_leader_serves_no_stale_weak_reads() {
     }
 }
 
-test_in_both_modes!(every_level_works_on_every_node,);
+test_protocol!(every_level_works_on_every_node,);
 
 #[test]
 fn a_weak_read_waits_for_the_next_leader() {

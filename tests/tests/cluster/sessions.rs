@@ -2,7 +2,7 @@
 
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
-use crate::mode::{mode, test_in_both_modes};
+use crate::mode::{mode, test_protocol};
 use crate::trap::{Hold, MARK};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -195,7 +195,7 @@ fn a_private_session_continues_after_a_write_to_an_rtree() {
     assert_eq!(cluster.query_all("SELECT count(*) FROM r"), json!([[2]]));
 }
 
-test_in_both_modes!(
+test_protocol!(
     a_private_session_continues_after_a_write_to_an_rtree,
     session_is_usable_through_every_node,
     #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
