@@ -28,12 +28,14 @@
 #![forbid(unsafe_code)]
 
 mod actor;
+mod backoff;
 mod budget;
 mod capacity;
 mod database_id;
 mod deprecated;
 mod inline;
 mod latency;
+mod lock;
 pub mod memory;
 mod pool;
 mod pooled;
@@ -44,6 +46,8 @@ mod units;
 mod variables;
 
 pub use actor::{Actor, Closed, QueueFull};
+#[doc(hidden)]
+pub use backoff::Backoff;
 pub use budget::{MemoryBudget, Reservation};
 #[doc(hidden)]
 pub use capacity::Capacity;
@@ -53,6 +57,8 @@ pub use database_id::DatabaseId;
 pub use deprecated::{Room, Share};
 pub use inline::InlineExecutor;
 pub use latency::{Latency, LatencyCounts};
+#[doc(hidden)]
+pub use lock::Lock;
 pub use pool::Pool;
 #[doc(hidden)]
 pub use pooled::PooledExecutor;

@@ -8,9 +8,9 @@
 //!
 //! Invariant 2: jobs start in the order in which they were sent.
 
-use crate::{Actor, Executor, QueueFull};
+use crate::{Actor, Executor, Lock, QueueFull};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -21,18 +21,13 @@ struct State {
 }
 
 struct Queue {
-    state: Mutex<State>,
+    state: Lock<State>,
     jobs_max: usize,
 }
 
 impl Queue {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning can be ignored, because no job runs under this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn next(&self, worker: usize) -> Option<Job> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let job = state.jobs.pop_front();
         if job.is_none() {
             state.idle.push(worker);
@@ -67,7 +62,7 @@ impl Pool {
         let start = |_| Actor::start(executor, name, WAKEUPS_MAX, ());
         Self {
             queue: Arc::new(Queue {
-                state: Mutex::new(state),
+                state: Lock::new(state),
                 jobs_max,
             }),
             workers: (0..workers).map(start).collect(),
@@ -82,7 +77,7 @@ impl Pool {
     /// without running.
     pub fn send(&self, job: impl FnOnce() + Send + 'static) -> Result<(), QueueFull> {
         let woken = {
-            let mut state = self.queue.state();
+            let mut state = self.queue.state.lock();
             if state.jobs.len() >= self.queue.jobs_max {
                 return Err(QueueFull);
             }
@@ -108,7 +103,7 @@ impl Pool {
     /// Returns the number of queued jobs, for monitoring.
     #[must_use]
     pub fn queued(&self) -> usize {
-        self.queue.state().jobs.len()
+        self.queue.state.lock().jobs.len()
     }
 }
 

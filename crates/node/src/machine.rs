@@ -9,14 +9,14 @@ use sqlrep_core::{
     EpochEnd, EpochId, Interactive, Interrupt, MachineError, Mismatch, Retry, Sealed, StateMachine,
     Step,
 };
-use sqlrep_env::UnixMillis;
+use sqlrep_env::{Lock, UnixMillis};
 use sqlrep_replica::{Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Request, Rules};
 use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_wal_sm::{PageEpoch, PageMachine};
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// Number of tenants' machines from which the closed ones are forgotten.
 const SWEEP_MIN: usize = 256;
@@ -30,7 +30,7 @@ pub(crate) struct Machine {
     shared_settings: SharedSettings,
     /// The machines of the tenants that are in use. It is locked while the settings change, so that
     /// no machine is opened with the old settings and then missed.
-    tenants: Mutex<BTreeMap<DatabaseId, Weak<Self>>>,
+    tenants: Lock<BTreeMap<DatabaseId, Weak<Self>>>,
 }
 
 /// The state machine of one mode.
@@ -83,12 +83,8 @@ impl Machine {
         Ok(Self {
             kind,
             shared_settings,
-            tenants: Mutex::default(),
+            tenants: Lock::default(),
         })
-    }
-
-    fn tenants(&self) -> MutexGuard<'_, BTreeMap<DatabaseId, Weak<Self>>> {
-        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn replica(&self) -> &Arc<Replica> {
@@ -97,7 +93,12 @@ impl Machine {
 
     /// Returns the replicas of this database and of the tenants that are in use.
     pub(crate) fn open_replicas(&self) -> Vec<Arc<Replica>> {
-        let tenants: Vec<_> = self.tenants().values().filter_map(Weak::upgrade).collect();
+        let tenants: Vec<_> = self
+            .tenants
+            .lock()
+            .values()
+            .filter_map(Weak::upgrade)
+            .collect();
         let all = [self].into_iter().chain(tenants.iter().map(Deref::deref));
         all.map(|machine| machine.replica().clone()).collect()
     }
@@ -110,7 +111,7 @@ impl Databases<Self> for Machine {
             .store()
             .database(id)
             .map_err(ReplicaError::from)?;
-        let mut tenants = self.tenants();
+        let mut tenants = self.tenants.lock();
         let open = tenants.get(&id).and_then(Weak::upgrade);
         // A snapshot replaces the stores. One that was fetched just before must not displace the
         // machine of its successor.
@@ -128,7 +129,7 @@ impl Databases<Self> for Machine {
         let machine = Arc::new(Self {
             kind,
             shared_settings: self.shared_settings.clone(),
-            tenants: Mutex::default(),
+            tenants: Lock::default(),
         });
         // Sweeping at each power of two takes constant time per call.
         if tenants.len() >= SWEEP_MIN && tenants.len().is_power_of_two() {
@@ -294,7 +295,7 @@ impl sqlrep_replica::Mode for Machine {
     fn configure(&self, settings: &[u8]) -> Result<(), MachineError> {
         let settings = StoredSettings::decode(settings)
             .map_err(|error: NodeError| MachineError::new(error, Retry::Useless))?;
-        let tenants = self.tenants();
+        let tenants = self.tenants.lock();
         either!(kind of self, it => it.set_settings(&settings.sql));
         for tenant in tenants.values().filter_map(Weak::upgrade) {
             either!(kind of tenant, it => it.set_settings(&settings.sql));

@@ -29,9 +29,9 @@ use crate::reader::Stop;
 use crate::tenant_readers::{IdleReaders, TenantReaders, with_reader};
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_core::DatabaseId;
-use sqlrep_env::Actor;
+use sqlrep_env::{Actor, Lock};
 use sqlrep_sql::{Cancel, ReadLimits, Reply, Request, SqlSettings};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The size of the reader pool and its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,12 @@ pub struct ReadTicket {
 impl Drop for ReadTicket {
     fn drop(&mut self) {
         self.cancel.cancel();
-        let withdrawn = self.queue.state().jobs.withdraw(self.owner, self.number);
+        let withdrawn = self
+            .queue
+            .state
+            .lock()
+            .jobs
+            .withdraw(self.owner, self.number);
         // Drop the values captured by `done` outside the lock.
         drop(withdrawn);
     }
@@ -168,7 +173,7 @@ impl State {
 }
 
 struct Queue {
-    state: Mutex<State>,
+    state: Lock<State>,
     short: Arc<ShortQueries>,
 }
 
@@ -193,11 +198,6 @@ const WAKEUPS_MAX: usize = 2;
 const WORKERS_PER_READER: usize = 2;
 
 impl Queue {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing that can panic runs under this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the next job for `worker`, and another worker to wake if more jobs remain. If none
     /// may start, marks `worker` as idle. A worker that has `finished` no job has just been woken.
     fn next(
@@ -205,7 +205,7 @@ impl Queue {
         worker: usize,
         finished: Option<DatabaseId>,
     ) -> Option<((DatabaseId, Queued), Option<usize>)> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match finished {
             Some(owner) => state.jobs.finish(owner),
             None => state.woken = false,
@@ -279,7 +279,7 @@ impl Readers {
         }
         let inline = Arc::new(InlineReaders::new(replica, settings, readers));
         let queue = Arc::new(Queue {
-            state: Mutex::new(state),
+            state: Lock::new(state),
             short: inline.short.clone(),
         });
         Ok(Self {
@@ -370,7 +370,7 @@ impl Readers {
             .tenant
             .as_ref()
             .map_or(DatabaseId::DEFAULT, |it| it.id());
-        let mut state = self.queue.state();
+        let mut state = self.queue.state.lock();
         if !state.closed && !state.jobs.has_room_for(owner) {
             return Err(job);
         }
@@ -400,7 +400,7 @@ impl Readers {
     /// Returns the number of queued jobs.
     #[must_use]
     pub fn queued(&self) -> usize {
-        self.queue.state().jobs.waiting()
+        self.queue.state.lock().jobs.waiting()
     }
 
     /// Returns the number of workers, each of which has one connection, without the reserve.
@@ -412,7 +412,7 @@ impl Readers {
     /// Returns the number of busy workers, including those of the reserve.
     #[must_use]
     pub fn busy(&self) -> usize {
-        self.workers.len() - self.queue.state().idle.len()
+        self.workers.len() - self.queue.state.lock().idle.len()
     }
 
     /// Fails queued jobs with [`ReplicaError::Closed`], interrupts running queries, and calls
@@ -420,11 +420,11 @@ impl Readers {
     pub fn close(self, closed: impl FnOnce() + Send + 'static) {
         self.end();
         self.inline.close();
-        let last = Arc::new(Mutex::new((self.workers.len(), Some(closed))));
+        let last = Arc::new(Lock::new((self.workers.len(), Some(closed))));
         for worker in self.workers.iter() {
             let last = last.clone();
             worker.clone().close(move || {
-                let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut last = last.lock();
                 last.0 -= 1;
                 if last.0 == 0
                     && let Some(closed) = last.1.take()
@@ -437,7 +437,7 @@ impl Readers {
 
     fn end(&self) {
         let jobs = {
-            let mut state = self.queue.state();
+            let mut state = self.queue.state.lock();
             state.closed = true;
             // SQLite forgets an interrupt that arrives before the statement has started.
             state.running.iter().flatten().for_each(Cancel::cancel);

@@ -3,25 +3,21 @@
 use crate::idle_list::IdleList;
 use crate::{LocalReader, Replica};
 use sqlrep_core::DatabaseId;
+use sqlrep_env::Lock;
 use sqlrep_sql::SqlSettings;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The limit on idle connections for a node with plenty of memory.
 const IDLE_BYTES_MAX: u64 = 128 << 20;
 
 /// The idle connections of all tenants. Each has a page cache, which no other budget counts.
 #[derive(Clone)]
-pub(crate) struct IdleReaders(Arc<Mutex<IdleList<Box<LocalReader>>>>);
+pub(crate) struct IdleReaders(Arc<Lock<IdleList<Box<LocalReader>>>>);
 
 impl IdleReaders {
     pub(crate) fn new(replica: &Replica, readers: usize) -> Self {
         let bytes_max = IDLE_BYTES_MAX.min(replica.sql_memory().pool().bytes_max() / 2);
-        Self(Arc::new(Mutex::new(IdleList::new(bytes_max, readers))))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, IdleList<Box<LocalReader>>> {
-        // Nothing that can panic runs under this lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Self(Arc::new(Lock::new(IdleList::new(bytes_max, readers))))
     }
 }
 
@@ -39,7 +35,7 @@ impl TenantReaders {
         settings: SqlSettings,
         idle: IdleReaders,
     ) -> Arc<Self> {
-        let owner = idle.lock().new_owner();
+        let owner = idle.0.lock().new_owner();
         Arc::new(Self {
             replica,
             settings,
@@ -53,7 +49,7 @@ impl TenantReaders {
     }
 
     fn take(&self) -> Option<Box<LocalReader>> {
-        self.idle.lock().take(self.owner)
+        self.idle.0.lock().take(self.owner)
     }
 }
 
@@ -78,7 +74,7 @@ pub(crate) fn with_reader<T>(
     let result = read(&mut reader);
     own.arm_stop();
     let bytes = reader.memory_bytes();
-    let evicted = tenant.idle.lock().put(tenant.owner, reader, bytes);
+    let evicted = tenant.idle.0.lock().put(tenant.owner, reader, bytes);
     // Closing connections takes too long for the lock.
     drop(evicted);
     result

@@ -24,9 +24,10 @@ use crate::{
     FrameReceiver, FrameSender, Lane, Link, NodeId, Peer, PeerService, Settings, Transport,
 };
 use bytes::Bytes;
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -146,7 +147,7 @@ pub(crate) struct Connections {
     /// Maximum total size in bytes of all outstanding calls.
     bytes_max: usize,
     bytes: Arc<AtomicUsize>,
-    connections: Mutex<BTreeMap<NodeId, Connection>>,
+    connections: Lock<BTreeMap<NodeId, Connection>>,
 }
 
 impl Connections {
@@ -167,7 +168,7 @@ impl Connections {
             calls_max: settings.client_calls_max,
             bytes_max: settings.client_bytes_max,
             bytes: Arc::default(),
-            connections: Mutex::default(),
+            connections: Lock::default(),
         }
     }
 
@@ -226,17 +227,10 @@ impl Connections {
         result
     }
 
-    fn connections(&self) -> MutexGuard<'_, BTreeMap<NodeId, Connection>> {
-        // Ignore poisoning: this lock only guards simple map operations.
-        self.connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the queue for calls to `node`. Creates a new connection if the node's address has
     /// changed.
     fn queue(&self, node: NodeId, peer: &Peer) -> (mpsc::Sender<Outgoing>, Arc<Liveness>) {
-        let mut connections = self.connections();
+        let mut connections = self.connections.lock();
         if let Some(connection) = connections.get(&node)
             && connection.peer == *peer
         {
@@ -370,7 +364,7 @@ impl ConnectionTask {
         let session = Session {
             task: self,
             slots: Semaphore::new(self.calls_max),
-            pending: Mutex::default(),
+            pending: Lock::default(),
         };
         let cause = tokio::select! {
             biased;
@@ -380,7 +374,7 @@ impl ConnectionTask {
         };
         let node = self.node;
         tracing::debug!(%node, %cause, "an outgoing peer connection closed");
-        let pending = std::mem::take(&mut *session.pending());
+        let pending = std::mem::take(&mut *session.pending.lock());
         for Pending { response, .. } in pending.into_values() {
             let cause = cause.clone();
             response.send(Err(PeerError::Lost { node, cause })).ok();
@@ -399,17 +393,12 @@ struct Session<'a> {
     task: &'a ConnectionTask,
     /// One permit for each call that may be in flight.
     slots: Semaphore,
-    pending: Mutex<BTreeMap<u64, Pending>>,
+    pending: Lock<BTreeMap<u64, Pending>>,
 }
 
 impl Session<'_> {
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Pending>> {
-        // Ignore poisoning: this lock only guards simple map operations.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn has_pending(&self) -> bool {
-        !self.pending().is_empty()
+        !self.pending.lock().is_empty()
     }
 
     /// Delivers responses to their callers. Returns the reason why the link ended.
@@ -429,7 +418,7 @@ impl Session<'_> {
             if number == ECHO {
                 continue;
             }
-            let Some(caller) = self.pending().remove(&number) else {
+            let Some(caller) = self.pending.lock().remove(&number) else {
                 return format!("received a response to unknown call {number}");
             };
             self.slots.add_permits(1);
@@ -534,7 +523,7 @@ impl Session<'_> {
 
     /// Returns the calls whose callers have stopped waiting. Each call is returned only once.
     fn abandoned_calls(&self) -> Vec<u64> {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         let abandoned = |(number, call): (&u64, &mut Pending)| {
             let skip = call.withdrawn || !call.response.is_closed();
             call.withdrawn |= !skip;
@@ -571,7 +560,7 @@ impl Session<'_> {
             response,
             withdrawn: false,
         };
-        self.pending().insert(number, pending);
+        self.pending.lock().insert(number, pending);
         Some(RequestFrame { number, request })
     }
 

@@ -18,21 +18,21 @@ use crate::QueueOptions;
 use batch::{Batch, Completion};
 use serde_json::{Value, json};
 use sqlrep_core::{DatabaseId, LogIndex, WriteError};
+use sqlrep_env::{Backoff, Lock};
 use sqlrep_service::catalog::Handle;
 use sqlrep_service::{Admin, Database};
 use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Bounds of the exponential backoff between attempts that make no progress.
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// The delays between attempts that make no progress.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 
 /// Maximum total body size of one batch. A larger request forms its own batch.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -59,11 +59,6 @@ struct State {
     is_closed: bool,
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // Poisoning is harmless: no update under this lock can panic halfway.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[derive(Default)]
 struct Counts {
     waiting: AtomicU64,
@@ -73,10 +68,10 @@ struct Counts {
 /// A node's write queue.
 pub(crate) struct Queue {
     options: QueueOptions,
-    state: Arc<Mutex<State>>,
+    state: Arc<Lock<State>>,
     /// The most recent sequence number. It is initialized from the node's start time, so that the
     /// numbers keep increasing across restarts.
-    next: Mutex<u64>,
+    next: Lock<u64>,
     counts: Arc<Counts>,
     pub(crate) name: u64,
 }
@@ -92,7 +87,7 @@ impl Queue {
         Self {
             options,
             state: Arc::default(),
-            next: Mutex::new(started_ms.saturating_mul(1_000_000)),
+            next: Lock::new(started_ms.saturating_mul(1_000_000)),
             counts: Arc::default(),
             name: random_id(),
         }
@@ -106,7 +101,7 @@ impl Queue {
     ) -> Result<mpsc::Sender<Queued>, WriteError> {
         let binding = database.admin.binding();
         let key = (binding.id, binding.since);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         match state.lanes.get(&key) {
             Some(sender) => return Ok(sender.clone()),
             None if state.is_closed => return Err(WriteError::Stopped),
@@ -143,7 +138,7 @@ impl Queue {
         let slot = timeout_at(until, sender.reserve()).await;
         let slot = slot.map_err(|_| WriteError::Overloaded)?;
         let slot = slot.map_err(|_| WriteError::Stopped)?;
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         *next += 1;
         queued.number = *next;
         self.counts.waiting.fetch_add(1, Ordering::Relaxed);
@@ -157,7 +152,7 @@ impl Queue {
             is_closed: true,
             ..State::default()
         };
-        let mut tasks = std::mem::replace(&mut *lock(&self.state), closed).tasks;
+        let mut tasks = std::mem::replace(&mut *self.state.lock(), closed).tasks;
         let written = async { while tasks.join_next().await.is_some() {} };
         if timeout(wait_max, written).await.is_err() {
             let lost = self.counts.waiting.load(Ordering::Relaxed);
@@ -166,7 +161,7 @@ impl Queue {
     }
 
     pub(crate) fn status(&self) -> Value {
-        let next = *self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = *self.next.lock();
         json!({ "_default": {
             "max_size": self.options.requests_max,
             "batch_size": self.options.batch_requests_max,
@@ -190,7 +185,7 @@ struct Writer {
     name: u64,
     /// Index of the newest entry that this queue has written. The node may not have applied it yet.
     committed: LogIndex,
-    lane: (LaneKey, Weak<Mutex<State>>),
+    lane: (LaneKey, Weak<Lock<State>>),
 }
 
 impl Writer {
@@ -217,7 +212,7 @@ impl Writer {
             }
             // Senders are handed out under this lock, so no request can follow.
             let state = state.upgrade()?;
-            let mut state = lock(&state);
+            let mut state = state.lock();
             if queued.sender_strong_count() == 1
                 && queued.is_empty()
                 && state.lanes.remove(key).is_some()
@@ -255,7 +250,7 @@ impl Writer {
     /// Writes a batch, retrying until every request has a result.
     async fn write(&mut self, requests: Vec<Queued>) {
         let mut batch = Batch::new(requests, self.name, self.known_index());
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         loop {
             while let Some((queued, result)) = batch.pop_finished() {
                 self.report(queued, result);
@@ -271,13 +266,12 @@ impl Writer {
                 .filter_map(|done| done.answer.entry);
             self.committed = entries.fold(self.committed, |max, entry| max.max(entry.index));
             match batch.record(results, || self.known_index()) {
-                Ok(()) => backoff = BACKOFF_MIN,
+                Ok(()) => backoff = BACKOFF,
                 Err(error) => {
-                    if backoff == BACKOFF_MAX {
+                    if backoff.is_at_max() {
                         tracing::info!(%error, "failed to write queued requests; retrying");
                     }
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    tokio::time::sleep(backoff.advance()).await;
                 }
             }
         }

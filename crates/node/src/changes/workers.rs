@@ -1,8 +1,9 @@
 //! The threads on which the feed accesses the disk and decodes large events. They start when they
 //! are first needed.
 
-use sqlrep_env::{Actor, Executor, Pool, QueueFull};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::job::awaited;
+use sqlrep_env::{Actor, Executor, Lock, Pool, QueueFull};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// Number of reader threads. With two, one large entry doesn't delay every consumer.
@@ -22,17 +23,13 @@ struct State {
 
 pub(super) struct Workers {
     executor: Arc<dyn Executor>,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 impl Workers {
     pub(super) fn new(executor: Arc<dyn Executor>) -> Self {
-        let state = Mutex::default();
+        let state = Lock::default();
         Self { executor, state }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a job that doesn't write.
@@ -65,15 +62,10 @@ impl Workers {
         send: impl FnOnce(&mut State, Job) -> Result<(), QueueFull>,
     ) -> Result<T, String> {
         let stopping = || "the node is stopping".to_owned();
-        let (sender, result) = oneshot::channel();
-        let job = Box::new(move || {
-            if !sender.is_closed() {
-                sender.send(job()).ok();
-            }
-        });
-        let sent = match &mut *self.state() {
+        let (job, result) = awaited(job);
+        let sent = match &mut *self.state.lock() {
             state if state.is_closed => return Err(stopping()),
-            state => send(state, job),
+            state => send(state, Box::new(job)),
         };
         sent.map_err(|QueueFull| "too many requests are waiting for the change log".to_owned())?;
         result.await.map_err(|_| stopping())
@@ -85,7 +77,7 @@ impl Workers {
             is_closed: true,
             ..State::default()
         };
-        let State { writer, .. } = std::mem::replace(&mut *self.state(), closed);
+        let State { writer, .. } = std::mem::replace(&mut *self.state.lock(), closed);
         if let Some(writer) = writer {
             let (sender, done) = oneshot::channel();
             writer.close(move || {

@@ -3,7 +3,7 @@
 //! interrupt each other, as they do in earlier releases.
 
 use sqlrep_core::{DatabaseId, WriteError};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use sqlrep_env::Lock;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,7 +19,7 @@ struct Turn {
 }
 
 #[derive(Default)]
-pub(crate) struct LoadTurns(Mutex<Option<Turn>>);
+pub(crate) struct LoadTurns(Lock<Option<Turn>>);
 
 /// A step in progress.
 pub(super) struct Step<'a> {
@@ -28,10 +28,6 @@ pub(super) struct Step<'a> {
 }
 
 impl LoadTurns {
-    fn lock(&self) -> MutexGuard<'_, Option<Turn>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a step, unless it is another load's turn.
     pub(super) fn step(
         &self,
@@ -40,7 +36,7 @@ impl LoadTurns {
         is_last: bool,
     ) -> Result<Step<'_>, WriteError> {
         let owner = (database, (database != DatabaseId::DEFAULT).then_some(load));
-        let mut current = self.lock();
+        let mut current = self.0.lock();
         current.take_if(|turn| turn.steps == 0 && turn.last.elapsed() >= PAUSE_MAX);
         let (steps, last) = (0, Instant::now());
         let turn = current.get_or_insert(Turn { owner, steps, last });
@@ -67,7 +63,7 @@ impl Step<'_> {
 
 impl Drop for Step<'_> {
     fn drop(&mut self) {
-        self.turns.lock().take_if(|turn| {
+        self.turns.0.lock().take_if(|turn| {
             (turn.steps, turn.last) = (turn.steps - 1, Instant::now());
             self.is_last && turn.steps == 0
         });

@@ -1,11 +1,11 @@
 //! Runs the disk accesses of mounts, and stages the pages of their commits.
 
+use crate::job::awaited;
 use crate::storage::Storage;
 use sqlrep_core::WriteError;
 use sqlrep_env::{MemoryBudget, Pool};
 use sqlrep_wal_sm::{PageChunk, StagedPages};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::oneshot;
 
 /// Number of workers for page reads and scratch files. They are separate from the workers of
 /// sessions, whose statements can run for a minute.
@@ -38,9 +38,7 @@ impl PageWorkers {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, WriteError> {
         let start = || Pool::start(&*self.storage.env().executor, "pages", WORKERS, JOBS_MAX);
-        let (sender, receiver) = oneshot::channel();
-        // If the caller has stopped waiting, the result is dropped.
-        let run = move || drop(sender.send(job()));
+        let (run, receiver) = awaited(job);
         let queued = self.pool.get_or_init(start).send(run);
         queued.map_err(|_| WriteError::Overloaded)?;
         receiver.await.map_err(|_| WriteError::Stopped)

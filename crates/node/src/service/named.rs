@@ -11,6 +11,7 @@ use crate::peer::{SessionCall, unopened};
 use crate::session::SessionRouter;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, DatabaseId, IdempotencyKey, ReadError, WriteError};
+use sqlrep_env::Lock;
 use sqlrep_service::catalog::{DatabaseAdmin, DatabaseError, NamedDatabase};
 use sqlrep_service::monitor::Listing;
 use sqlrep_service::{
@@ -20,7 +21,7 @@ use sqlrep_service::{
     SessionOptions, Sessions, WriteOptions, WriterWait,
 };
 use sqlrep_sql::{Counters, Reply, Request};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Limits for the attempts of one call while the leader's catalog lags behind this node's.
@@ -85,7 +86,7 @@ struct Target {
 pub(super) struct Named {
     tenants: Arc<Tenants>,
     name: String,
-    target: Mutex<Target>,
+    target: Lock<Target>,
 }
 
 impl Named {
@@ -94,12 +95,8 @@ impl Named {
         Self {
             tenants,
             name: name.to_owned(),
-            target: Mutex::new(Target { binding, is_fixed }),
+            target: Lock::new(Target { binding, is_fixed }),
         }
-    }
-
-    fn target(&self) -> MutexGuard<'_, Target> {
-        self.target.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Looks the name up again, after `failed` has turned out to be outdated on some node.
@@ -108,7 +105,7 @@ impl Named {
             return Ok(());
         }
         self.tenants.refresh().await?;
-        let (found, mut target) = (self.tenants.find(&self.name), self.target());
+        let (found, mut target) = (self.tenants.find(&self.name), self.target.lock());
         match found {
             _ if target.binding != failed => {}
             Some(found) if found == failed || !target.is_fixed => target.binding = found,
@@ -123,12 +120,12 @@ impl Named {
         call: impl Fn(Arc<DatabaseService>) -> F,
     ) -> Result<T, E> {
         for attempt in 0..ATTEMPTS_MAX {
-            let binding = self.target().binding;
+            let binding = self.target.lock().binding;
             match self.tenants.service(binding).await {
                 Ok(service) => {
                     let result = call(service).await;
                     if !result.as_ref().is_err_and(E::is_unbound) {
-                        self.target().is_fixed = true;
+                        self.target.lock().is_fixed = true;
                         return result;
                     }
                     // After a snapshot, even a node without a leader can open the database again.
@@ -179,7 +176,7 @@ impl Named {
 
     /// Returns the components for an operation that can't be repeated.
     async fn current(&self, is_local: bool) -> Result<Arc<DatabaseService>, FileError> {
-        let binding = self.target().binding;
+        let binding = self.target.lock().binding;
         let found = async {
             if !is_local {
                 self.rebind(binding).await?;
@@ -203,7 +200,7 @@ impl NamedDatabase for Named {
 #[async_impl]
 impl DatabaseAdmin for Named {
     fn binding(&self) -> Binding {
-        self.target().binding
+        self.target.lock().binding
     }
 
     fn has_name(&self) -> bool {
@@ -212,7 +209,7 @@ impl DatabaseAdmin for Named {
 
     async fn change_feed(&self) -> Result<Arc<dyn ChangeFeed>, DatabaseError> {
         self.rebind(self.binding()).await?;
-        self.target().is_fixed = true;
+        self.target.lock().is_fixed = true;
         Ok(self.tenants.feed.of(self.binding()))
     }
 
@@ -276,7 +273,7 @@ impl Database for Named {
 
     fn list_queued(&self, request: &Request) -> Option<Listing> {
         // The write is about to be acknowledged, for the database that has the name now.
-        self.target().is_fixed = true;
+        self.target.lock().is_fixed = true;
         self.tenants.default.list_queued(request)
     }
 
@@ -306,7 +303,7 @@ impl Database for Named {
     }
 
     async fn is_read_only(&self, request: &Request) -> bool {
-        let binding = self.target().binding;
+        let binding = self.target.lock().binding;
         // The path of a write also handles reads, and reports why the database is missing.
         match self.tenants.service(binding).await {
             Ok(service) => service.is_read_only(request).await,

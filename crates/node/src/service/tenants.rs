@@ -12,9 +12,9 @@ use crate::changes::Feed;
 use crate::peer::Peers;
 use crate::storage::Storage;
 use sqlrep_core::{Binding, DatabaseId, ReadBound, ReadError, ReadLevel};
-use sqlrep_env::Capacity;
+use sqlrep_env::{Capacity, Lock};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 #[derive(Default)]
 struct Open {
@@ -29,7 +29,7 @@ pub(crate) struct Tenants {
     pub(super) backups: Arc<Backups>,
     pub(super) feed: Arc<Feed>,
     factory: DatabaseFactory,
-    open: Mutex<Open>,
+    open: Lock<Open>,
 }
 
 impl Tenants {
@@ -45,12 +45,8 @@ impl Tenants {
             backups: extras.backups.clone(),
             feed: extras.feed.clone(),
             factory,
-            open: Mutex::default(),
+            open: Lock::default(),
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the binding of a live database in this node's catalog, which may be outdated.
@@ -86,7 +82,7 @@ impl Tenants {
         if binding.id == DatabaseId::DEFAULT {
             return Some(self.default.clone());
         }
-        let Open { services, uses } = &mut *self.lock();
+        let Open { services, uses } = &mut *self.open.lock();
         let (service, used) = services.get_mut(&binding.id)?;
         *uses += 1;
         *used = *uses;
@@ -106,7 +102,7 @@ impl Tenants {
             ..self.peers.clone()
         };
         let service = Arc::new(self.factory.create(&peers, storage, readers, false));
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         let mut closed = Vec::new();
         // Otherwise the catalog may have changed since `close_unbound` last looked.
         if service.member.is_bound() {
@@ -128,7 +124,7 @@ impl Tenants {
     pub(crate) async fn close_unbound(self: Arc<Self>) {
         let mut catalog = self.peers.member.catalog();
         while catalog.changed().await.is_ok() {
-            let mut open = self.lock();
+            let mut open = self.open.lock();
             let unbound = open
                 .services
                 .extract_if(.., |_, (it, _)| !it.member.is_bound());

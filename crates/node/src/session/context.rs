@@ -1,6 +1,7 @@
 //! The resources that a node's transactions share: the Raft member, the replica, and workers for
 //! blocking calls.
 
+use crate::job::awaited;
 use crate::machine::Member;
 use crate::requests::handle_read_failure;
 use crate::settings::SharedSettings;
@@ -13,7 +14,6 @@ use sqlrep_service::{End, SessionError, SessionOptions};
 use sqlrep_sql::SqlFailure;
 use sqlrep_store::{Pin, PinKind};
 use std::sync::Arc;
-use tokio::sync::oneshot;
 
 /// Number of workers that run session statements. One session delays others only if all workers are
 /// busy.
@@ -112,13 +112,8 @@ impl SessionContext {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SessionError> {
-        let (sender, receiver) = oneshot::channel();
-        let sent = self.pool.send(move || {
-            if !sender.is_closed() {
-                // If the caller has stopped waiting, the result is dropped here.
-                drop(sender.send(job()));
-            }
-        });
+        let (run, receiver) = awaited(job);
+        let sent = self.pool.send(run);
         let lost = |what: &str| SessionError::Ended(End::Failed(what.to_owned()));
         sent.map_err(|_| lost("too many session statements are queued"))?;
         receiver.await.map_err(|_| lost("the node is stopping"))

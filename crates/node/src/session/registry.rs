@@ -11,12 +11,12 @@ use super::dedup::CallDedup;
 use super::task::{CALLS_MAX, Call, SessionTask};
 use super::transaction::Transaction;
 use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, NodeId, WriteError};
-use sqlrep_env::{Env, Moment};
+use sqlrep_env::{Env, Lock, Moment};
 use sqlrep_service::{CallNumber, Committed, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Reply, Request};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -79,7 +79,7 @@ impl State {
 pub(crate) struct Registry {
     owner: NodeId,
     env: Env,
-    state: Mutex<State>,
+    state: Lock<State>,
     /// Whether the node is stopping.
     stopping: watch::Sender<bool>,
     /// Number of open sessions.
@@ -91,7 +91,7 @@ pub(super) struct Slot(Arc<Registry>, DatabaseId);
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.0.state().opening -= 1;
+        self.0.state.lock().opening -= 1;
     }
 }
 
@@ -115,22 +115,17 @@ impl Registry {
         Arc::new(Self {
             owner,
             env,
-            state: Mutex::default(),
+            state: Lock::default(),
             stopping: watch::channel(false).0,
             count: watch::channel(0).0,
         })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing that can panic runs under this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn reserve(self: &Arc<Self>, database: DatabaseId) -> Result<Slot, SessionError> {
         if *self.stopping.borrow() {
             return Err(WriteError::Stopped.into());
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.open.len() + state.opening >= SESSIONS_MAX {
             let limit = SESSIONS_MAX;
             return Err(SessionError::Full { limit });
@@ -171,7 +166,7 @@ impl Registry {
             end: End::NodeStopped,
         };
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.open.insert(id, (Some(sender), shown));
             state.opened += 1;
             self.count.send_replace(state.open.len());
@@ -193,7 +188,7 @@ impl Registry {
 
     /// Records that the session `id` has obtained the writer, if its transaction has a name.
     pub(super) fn name_writer(&self, name: Option<u128>, id: SessionId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let database = state.open.get(&id).map(|(_, open)| open.database);
         state
             .named_writers
@@ -202,7 +197,7 @@ impl Registry {
 
     /// Returns the session that may still hold the writer under `name`.
     pub(super) fn writer_named(&self, database: DatabaseId, name: u128) -> Option<SessionId> {
-        let (known, id) = *self.state().named_writers.get(&database)?;
+        let (known, id) = *self.state.lock().named_writers.get(&database)?;
         (known == name).then_some(id)
     }
 
@@ -214,7 +209,7 @@ impl Registry {
             end => tracing::info!(session = %id, %end, "session ended"),
         }
         let now = self.env.clock.now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.open.remove(&id);
         state.named_writers.retain(|_, (_, writer)| *writer != id);
         *state.counted.entry(end.word()).or_default() += 1;
@@ -227,7 +222,7 @@ impl Registry {
     /// Returns the error for a session that is not open.
     fn not_open_error(&self, id: SessionId) -> SessionError {
         let now = self.env.clock.now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.forget(now);
         let end = state.ended.get(&id).cloned();
         end.map_or(SessionError::NotFound, SessionError::Ended)
@@ -239,7 +234,7 @@ impl Registry {
         call: impl FnOnce(oneshot::Sender<Result<T, SessionError>>) -> Call,
     ) -> Result<T, SessionError> {
         let (sender, receiver) = oneshot::channel();
-        let queue = (self.state().open.get(&id)).and_then(|(queue, _)| queue.clone());
+        let queue = (self.state.lock().open.get(&id)).and_then(|(queue, _)| queue.clone());
         let Some(queue) = queue else {
             return Err(self.not_open_error(id));
         };
@@ -287,7 +282,7 @@ impl Registry {
 
     /// Rolls back a session whose only client has disconnected, without waiting.
     pub(super) fn abandon(&self, id: SessionId) {
-        if let Some((queue, _)) = self.state().open.get_mut(&id) {
+        if let Some((queue, _)) = self.state.lock().open.get_mut(&id) {
             *queue = None;
         }
     }
@@ -305,21 +300,21 @@ impl Registry {
     }
 
     pub(crate) fn open_sessions(&self) -> Vec<OpenSession> {
-        let state = self.state();
+        let state = self.state.lock();
         state.open.values().map(|(_, open)| open.clone()).collect()
     }
 
     pub(super) fn database_of(&self, id: SessionId) -> Option<DatabaseId> {
-        Some(self.state().open.get(&id)?.1.database)
+        Some(self.state.lock().open.get(&id)?.1.database)
     }
 
     /// Returns why a session has ended, if it has ended recently.
     pub(crate) fn end_of(&self, id: SessionId) -> Option<End> {
-        self.state().ended.get(&id).cloned()
+        self.state.lock().ended.get(&id).cloned()
     }
 
     pub(crate) fn counts(&self) -> Counts {
-        let state = self.state();
+        let state = self.state.lock();
         let mut ended: BTreeMap<_, _> = End::WORDS.map(|word| (word, 0)).into();
         ended.extend(&state.counted);
         Counts {

@@ -13,11 +13,11 @@ use crate::{
 };
 use bytes::Bytes;
 use sqlrep_core::{AppliedState, CheckpointStep, EntryId, LogIndex, SnapshotKind};
-use sqlrep_env::{Env, LatencyCounts, Moment};
+use sqlrep_env::{Env, LatencyCounts, Lock, Moment};
 use sqlrep_sql::{Functions, SqlSettings};
 use sqlrep_store::{Checkpoint, Finish, Metadata, PinKind, Progress, Store, StoreError, Version};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The result of applying one log entry.
@@ -43,10 +43,10 @@ pub struct Replica {
     policy: CheckpointPolicy,
     /// For a tenant, the replica of the default database, whose checkpoints include the tenant.
     root: Option<Arc<Self>>,
-    accumulated: Mutex<Accumulated>,
+    accumulated: Lock<Accumulated>,
     /// The checkpoint in progress. This lock is held while writing the base file, either by a
     /// checkpoint step or by an install, which cancels the checkpoint (invariant 2).
-    base: Mutex<Option<RunningCheckpoint>>,
+    base: Lock<Option<RunningCheckpoint>>,
     checkpoint_stats: CheckpointStats,
     functions: Functions,
     sql_memory: SqlMemory,
@@ -89,8 +89,8 @@ impl Replica {
             env,
             policy,
             root: None,
-            accumulated: Mutex::new(accumulated),
-            base: Mutex::new(None),
+            accumulated: Lock::new(accumulated),
+            base: Lock::new(None),
             checkpoint_stats: CheckpointStats::default(),
             functions: Functions::default(),
             sql_memory: SqlMemory::new(SQL_MEMORY_BYTES_DEFAULT),
@@ -268,14 +268,8 @@ impl Replica {
             true => self.store.finish_early(finish)?,
             false => drop(self.store.finish(finish)?),
         }
-        self.root().accumulated().replay += finished.took;
+        self.root().accumulated.lock().replay += finished.took;
         Ok(())
-    }
-
-    fn accumulated(&self) -> MutexGuard<'_, Accumulated> {
-        self.accumulated
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the state after the last applied entry.
@@ -314,7 +308,7 @@ impl Replica {
         log_durable: EntryId,
         now: bool,
     ) -> Result<CheckpointStep, ReplicaError> {
-        let mut base = self.base();
+        let mut base = self.base.lock();
         if base.is_none() {
             *base = self.begin(log_durable, now);
         }
@@ -344,15 +338,11 @@ impl Replica {
         }
     }
 
-    fn base(&self) -> MutexGuard<'_, Option<RunningCheckpoint>> {
-        self.base.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn begin(&self, log_durable: EntryId, now: bool) -> Option<RunningCheckpoint> {
         if !now && !self.store.is_memory_full() && !self.policy.due(&self.pressure()) {
             return None;
         }
-        let replay = self.accumulated().replay;
+        let replay = self.accumulated.lock().replay;
         let checkpoint = self.store.begin_checkpoint(Some(position(log_durable)))?;
         self.feed.notify(|sink| sink.sync());
         Some(RunningCheckpoint {
@@ -379,7 +369,7 @@ impl Replica {
     }
 
     fn finish_checkpoint(&self, ended: RunningCheckpoint) {
-        let mut accumulated = self.accumulated();
+        let mut accumulated = self.accumulated.lock();
         accumulated.replay = accumulated.replay.saturating_sub(ended.replay);
         accumulated.last_checkpoint = self.env.clock.now();
         let took = accumulated.last_checkpoint.since(ended.began);
@@ -410,7 +400,7 @@ impl Replica {
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         let due = self.store.checkpoint_due();
-        let accumulated = self.accumulated();
+        let accumulated = self.accumulated.lock();
         Pressure {
             replay: accumulated.replay,
             image_bytes: due.image_bytes,
@@ -523,14 +513,14 @@ impl Replica {
             }
         }
         self.feed.notify(|sink| sink.sync());
-        let mut base = self.base();
+        let mut base = self.base.lock();
         *base = None;
         self.store.install(installer)?;
         drop(base);
         if load_time.is_none() {
             self.resume_feed();
         }
-        let mut accumulated = self.accumulated();
+        let mut accumulated = self.accumulated.lock();
         accumulated.replay = Duration::ZERO;
         accumulated.last_checkpoint = self.env.clock.now();
         Ok(())

@@ -12,7 +12,7 @@ use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
 use sqlrep_backup::databases::{ManifestWriter, Upload};
 use sqlrep_backup::{BackupError, Compactor, Txid};
 use sqlrep_core::{ClusterId, DatabaseId, LogIndex, ReadLevel};
-use sqlrep_env::Capacity;
+use sqlrep_env::{Backoff, Capacity};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,6 +28,8 @@ const POLL_MIN: Duration = Duration::from_millis(5);
 
 /// Maximum time between two iterations of the loop, which also drives the maintenance.
 const TICK: Duration = Duration::from_secs(5);
+
+const BACKOFF: Backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
 
 type Uploaded = (DatabaseId, Result<Option<Upload>, BackupError>);
 
@@ -49,8 +51,8 @@ pub(super) struct Uploader {
     collected: u64,
     /// Number of uploads that have failed since the last success.
     failures: usize,
-    /// The time at which failed uploads are repeated, and the delay before the time after that.
-    retry: (Instant, Duration),
+    /// The time at which failed uploads are repeated, and the delays after that.
+    retry: (Instant, Backoff),
 }
 
 impl Uploader {
@@ -75,7 +77,7 @@ impl Uploader {
             uploads: JoinSet::new(),
             collected: 0,
             failures: 0,
-            retry: (Instant::now(), BACKOFF_MIN),
+            retry: (Instant::now(), BACKOFF),
         };
         // The comparison covers these changes.
         uploader.manager.tenants.take_changed();
@@ -223,11 +225,11 @@ impl Uploader {
     async fn upload_until(&mut self, deadline: Instant) -> Result<(), BackupError> {
         let (now, mut started) = (Instant::now(), BTreeSet::new());
         if self.backlog.failures().is_none() {
-            self.retry = (now, BACKOFF_MIN);
+            self.retry = (now, BACKOFF);
         } else if now >= self.retry.0 {
             self.backlog.retry();
             self.failures = 0;
-            self.retry = (now + self.retry.1, (self.retry.1 * 2).min(BACKOFF_MAX));
+            self.retry.0 = now + self.retry.1.advance();
         }
         while let Some(done) = self.uploads.try_join_next() {
             self.record(done.map_err(task_failed)?);

@@ -167,7 +167,7 @@ async fn only_the_newest_ends_are_remembered() {
     }
     assert_eq!(fixture.run(first, 0).await, Err(SessionError::NotFound));
     assert_eq!(fixture.run(last, 0).await, ended(End::RolledBack));
-    let state = fixture.registry.state();
+    let state = fixture.registry.state.lock();
     assert_eq!(
         (state.ended.len(), state.order.len()),
         (ENDED_KEPT_MAX, ENDED_KEPT_MAX)
