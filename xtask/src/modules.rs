@@ -41,6 +41,7 @@ const SERVER: Layout = Layout {
 const HTTP_API: Layout = Layout {
     name: "http-api",
     levels: &[
+        ("body_memory", 1),
         ("format", 1),
         ("options", 1),
         ("queue", 2),

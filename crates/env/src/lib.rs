@@ -33,6 +33,7 @@ mod budget;
 mod capacity;
 mod database_id;
 mod deprecated;
+mod fair_queue;
 mod inline;
 mod latency;
 mod lock;
@@ -41,6 +42,7 @@ mod pool;
 mod pooled;
 mod real;
 mod retry;
+mod shares;
 mod simulated;
 mod units;
 mod variables;
@@ -55,6 +57,8 @@ pub use capacity::Capacity;
 pub use database_id::DatabaseId;
 #[expect(deprecated, reason = "the former names stay available")]
 pub use deprecated::{Room, Share};
+#[doc(hidden)]
+pub use fair_queue::FairQueue;
 pub use inline::InlineExecutor;
 pub use latency::{Latency, LatencyCounts};
 #[doc(hidden)]
@@ -64,6 +68,8 @@ pub use pool::Pool;
 pub use pooled::PooledExecutor;
 pub use real::{OsEntropy, SystemClock, ThreadExecutor};
 pub use retry::Retry;
+#[doc(hidden)]
+pub use shares::{PoolLimit, PoolShare, Shares};
 pub use simulated::{SimulatedClock, SimulatedEntropy, SimulatedExecutor, Timer};
 pub use units::{ParseUnitError, parse_duration, parse_size};
 pub use variables::expand_variables;

@@ -4,31 +4,33 @@
 //! Any idle worker takes the next job, so a long job blocks only one worker. The queue is bounded,
 //! and a send to a full queue fails immediately.
 //!
-//! Invariant 1: while a job is queued, either no worker is idle or a worker has already been woken.
+//! Invariant 1: while a job may start, either no worker is idle or a worker has already been woken.
 //!
-//! Invariant 2: jobs start in the order in which they were sent.
+//! Invariant 2: the jobs of one database start in the order in which they were sent.
 
-use crate::{Actor, Executor, Lock, QueueFull};
-use std::collections::VecDeque;
+use crate::{Actor, DatabaseId, Executor, FairQueue, Lock, PoolLimit, QueueFull};
 use std::sync::Arc;
 
 type Job = Box<dyn FnOnce() + Send>;
 
 struct State {
-    jobs: VecDeque<Job>,
+    jobs: FairQueue<Job>,
+    sent: u64,
     /// The workers that found the queue empty and have not been woken since.
     idle: Vec<usize>,
 }
 
 struct Queue {
     state: Lock<State>,
-    jobs_max: usize,
 }
 
 impl Queue {
-    fn next(&self, worker: usize) -> Option<Job> {
+    fn next(&self, worker: usize, finished: Option<DatabaseId>) -> Option<(DatabaseId, Job)> {
         let mut state = self.state.lock();
-        let job = state.jobs.pop_front();
+        if let Some(database) = finished {
+            state.jobs.finish(database);
+        }
+        let job = state.jobs.start();
         if job.is_none() {
             state.idle.push(worker);
         }
@@ -55,15 +57,36 @@ impl Pool {
         jobs_max: usize,
     ) -> Self {
         let workers = workers.max(1);
+        Self::with_queue(executor, name, workers, FairQueue::new(workers, jobs_max))
+    }
+
+    /// Like [`start`](Self::start), with a reserve of workers for [`send_for`](Self::send_for).
+    #[doc(hidden)]
+    pub fn with_reserve(
+        executor: &dyn Executor,
+        name: &'static str,
+        workers: usize,
+        jobs_max: usize,
+    ) -> Self {
+        let all = PoolLimit(workers).with_reserve();
+        Self::with_queue(executor, name, all, FairQueue::new(workers, jobs_max))
+    }
+
+    fn with_queue(
+        executor: &dyn Executor,
+        name: &'static str,
+        workers: usize,
+        jobs: FairQueue<Job>,
+    ) -> Self {
         let state = State {
-            jobs: VecDeque::new(),
+            jobs,
+            sent: 0,
             idle: (0..workers).rev().collect(),
         };
         let start = |_| Actor::start(executor, name, WAKEUPS_MAX, ());
         Self {
             queue: Arc::new(Queue {
                 state: Lock::new(state),
-                jobs_max,
             }),
             workers: (0..workers).map(start).collect(),
         }
@@ -76,13 +99,24 @@ impl Pool {
     /// Returns [`QueueFull`] immediately if the queue is at its limit. The job is then dropped
     /// without running.
     pub fn send(&self, job: impl FnOnce() + Send + 'static) -> Result<(), QueueFull> {
+        self.send_for(DatabaseId::DEFAULT, job)
+    }
+
+    /// Like [`send`](Self::send), in a pool that several databases share.
+    #[doc(hidden)]
+    pub fn send_for(
+        &self,
+        database: DatabaseId,
+        job: impl FnOnce() + Send + 'static,
+    ) -> Result<(), QueueFull> {
         let woken = {
-            let mut state = self.queue.state.lock();
-            if state.jobs.len() >= self.queue.jobs_max {
+            let State { jobs, sent, idle } = &mut *self.queue.state.lock();
+            if !jobs.has_room_for(database) {
                 return Err(QueueFull);
             }
-            state.jobs.push_back(Box::new(job));
-            state.idle.pop()
+            *sent += 1;
+            jobs.push(database, *sent, Box::new(job));
+            idle.pop_if(|_| jobs.can_start())
         };
         if let Some(worker) = woken {
             self.wake(worker);
@@ -93,7 +127,9 @@ impl Pool {
     fn wake(&self, worker: usize) {
         let queue = self.queue.clone();
         let sent = self.workers[worker].send(move |()| {
-            while let Some(job) = queue.next(worker) {
+            let mut finished = None;
+            while let Some((database, job)) = queue.next(worker, finished) {
+                finished = Some(database);
                 job();
             }
         });
@@ -103,7 +139,7 @@ impl Pool {
     /// Returns the number of queued jobs, for monitoring.
     #[must_use]
     pub fn queued(&self) -> usize {
-        self.queue.state.lock().jobs.len()
+        self.queue.state.lock().jobs.waiting()
     }
 }
 
@@ -114,6 +150,24 @@ mod tests {
     use crate::inline::StalledExecutor;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc;
+
+    #[test]
+    fn blocked_jobs_of_one_database_leave_a_worker_for_another() {
+        let pool = Pool::with_reserve(&crate::ThreadExecutor, "test", 2, 100);
+        let block = |_| {
+            let (release, released) = mpsc::channel::<()>();
+            pool.send(move || assert!(released.recv().is_err()))
+                .unwrap();
+            release
+        };
+        let _releases = Vec::from_iter((0..20).map(block));
+        let (sender, ran) = mpsc::channel();
+        pool.send_for(DatabaseId(1), move || sender.send(()).unwrap())
+            .unwrap();
+        ran.recv_timeout(std::time::Duration::from_secs(60))
+            .unwrap();
+        assert!(pool.queued() >= 18);
+    }
 
     #[test]
     fn jobs_run_concurrently_and_exactly_once() {

@@ -22,6 +22,7 @@
 //! | 3 | `request` | query parameters, bodies and idempotency keys |
 //! | 2 | `response` | status codes, error responses and the rendering of results |
 //! | 2 | `queue` | the queue of writes that are acknowledged before they are executed |
+//! | 1 | `body_memory` | the memory for request bodies, which databases share |
 //! | 1 | `format` | JSON, dates and durations, formatted as in Go |
 //! | 1 | `options` | the server's configuration |
 //!
@@ -43,6 +44,7 @@
 
 mod access;
 mod admin;
+mod body_memory;
 mod changes;
 mod deprecated;
 mod dispatch;

@@ -4,6 +4,7 @@ use crate::access::auth::{Authorizer, Login};
 use crate::access::browser::BrowserPolicy;
 use crate::access::client_limits::ClientLimiter;
 use crate::access::stream_limits::Streams;
+use crate::body_memory::Bodies;
 use crate::queue::Queue;
 use crate::request::Call;
 use crate::request::selector::Selector;
@@ -38,7 +39,7 @@ pub(crate) struct Router {
     pub(crate) hrana: Hrana,
     pub(crate) streams: Arc<Streams>,
     /// Memory budget for request bodies.
-    pub(crate) bodies: Arc<MemoryBudget>,
+    pub(crate) bodies: Bodies,
     /// Memory budget for large responses that are being sent.
     pub(crate) responses: Arc<MemoryBudget>,
     /// This node's advertised HTTP address.
@@ -68,7 +69,10 @@ impl Router {
             browsers: BrowserPolicy::new(&api.options, local_addr, &access.browser_hosts),
             hrana: new_hrana(&api),
             streams: Streams::new(&api.options),
-            bodies: MemoryBudget::inside(&traffic, api.options.bodies_bytes_max),
+            bodies: Bodies::new(
+                MemoryBudget::inside(&traffic, api.options.bodies_bytes_max),
+                api.options.caller.bodies_bytes_max.is_some(),
+            ),
             responses: MemoryBudget::inside(&traffic, api.options.answers_bytes_max),
             api,
             local_addr,

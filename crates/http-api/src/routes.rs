@@ -128,7 +128,8 @@ macro_rules! routes {
                     $(Handler::Streaming(Streaming::$s_name) => return $s_handler,)*
                     Handler::Buffered(handler) => handler,
                 };
-                let mut $reservation = $router.bodies.reservation_within(&$permit.bodies);
+                let database = $call.database.clone();
+                let mut $reservation = $router.bodies.begin(database, &$permit.bodies);
                 let $body = if matches!(*$call.method, Method::GET | Method::HEAD) {
                     Bytes::new()
                 } else {

@@ -33,7 +33,6 @@ mod database;
 mod deprecated;
 mod error;
 mod execution_context;
-mod fair_queue;
 mod idle_list;
 mod inline_read;
 mod inline_write;

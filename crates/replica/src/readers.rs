@@ -11,7 +11,7 @@
 //! Any idle worker takes the next job, so a long query blocks only its own connection. Readers see
 //! the newest applied state and never wait for the writer. Waking a worker costs more than a short
 //! query, so workers are woken one at a time: a worker that takes a job wakes the next worker if
-//! more jobs are queued. Half of the workers are the reserve of `fair_queue`.
+//! more jobs are queued. The workers include the reserve of `FairQueue`.
 //!
 //! # Invariants
 //!
@@ -23,13 +23,12 @@
 //!
 //! Read consistency levels, waiting for a log index and choosing limits are left to the caller.
 
-use crate::fair_queue::FairQueue;
 use crate::inline_read::{InlineReaders, ShortQueries};
 use crate::reader::Stop;
 use crate::tenant_readers::{IdleReaders, TenantReaders, with_reader};
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_core::DatabaseId;
-use sqlrep_env::{Actor, Lock};
+use sqlrep_env::{Actor, FairQueue, Lock, PoolLimit};
 use sqlrep_sql::{Cancel, ReadLimits, Reply, Request, SqlSettings};
 use std::sync::Arc;
 
@@ -173,6 +172,8 @@ impl State {
 }
 
 struct Queue {
+    /// Number of workers without the reserve.
+    readers: usize,
     state: Lock<State>,
     short: Arc<ShortQueries>,
 }
@@ -193,9 +194,6 @@ pub struct Readers {
 /// Capacity of a worker's mailbox: the wake-up message being handled, plus one that is sent while
 /// the worker is finishing the first.
 const WAKEUPS_MAX: usize = 2;
-
-/// Number of workers for each of [`ReaderOptions::readers`], including the reserve.
-const WORKERS_PER_READER: usize = 2;
 
 impl Queue {
     /// Returns the next job for `worker`, and another worker to wake if more jobs remain. If none
@@ -261,7 +259,7 @@ impl Readers {
             _ => {}
         }
         let readers = options.readers.max(1);
-        let all = readers * WORKERS_PER_READER;
+        let all = PoolLimit(readers).with_reserve();
         let state = State {
             jobs: FairQueue::new(readers, options.queue_max),
             next: 0,
@@ -279,6 +277,7 @@ impl Readers {
         }
         let inline = Arc::new(InlineReaders::new(replica, settings, readers));
         let queue = Arc::new(Queue {
+            readers,
             state: Lock::new(state),
             short: inline.short.clone(),
         });
@@ -406,7 +405,7 @@ impl Readers {
     /// Returns the number of workers, each of which has one connection, without the reserve.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.workers.len() / WORKERS_PER_READER
+        self.queue.readers
     }
 
     /// Returns the number of busy workers, including those of the reserve.

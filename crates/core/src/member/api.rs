@@ -529,9 +529,11 @@ impl<M: StateMachine> Member<M> {
                 .map_err(timeout);
         }
         let deadline = after(Instant::now(), wait_max);
-        let call = inner
-            .peers
-            .call(node, PeerRequest::Opaque(request), deadline);
+        let call = inner.peers.call_for(
+            node,
+            (self.binding().id, PeerRequest::Opaque(request)),
+            deadline,
+        );
         opaque_response(node, call.await?)
     }
 
@@ -555,7 +557,10 @@ impl<M: StateMachine> Member<M> {
             PeerRequest::Opaque(request),
             after(Instant::now(), wait_max),
         );
-        let call = self.inner.peers.call_leader(leader, request, deadline);
+        let call = self
+            .inner
+            .peers
+            .call_leader_for(leader, (self.binding().id, request), deadline);
         opaque_response(leader, call.await?)
     }
 

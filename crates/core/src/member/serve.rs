@@ -11,7 +11,7 @@
 use crate::codec::{self, CodecError};
 use crate::member::Inner;
 use crate::peers::{
-    ByteReservation, ChangeError, HOPS_MAX, PeerRequest, PeerResponse, RequestFrame, ResponseFrame,
+    ChangeError, HOPS_MAX, PeerRequest, PeerResponse, RequestFrame, ResponseFrame,
     limit_response_size,
 };
 use crate::raft::scoped;
@@ -21,9 +21,9 @@ use crate::{
     TransportError, WriteError,
 };
 use bytes::Bytes;
+use sqlrep_env::{MemoryBudget, PoolLimit};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -95,8 +95,10 @@ async fn read<M: StateMachine>(
     responses: mpsc::Sender<ResponseFrame>,
     inner: Arc<Inner<M>>,
 ) -> Result<(), ServeError> {
-    let (mut calls, bytes) = (Calls::default(), Arc::new(AtomicUsize::new(0)));
+    let mut calls = Calls::default();
     let (settings, mut voucher) = (&inner.state.settings, Bytes::new());
+    // Only the sender knows the database of every call, so it decides who may use the reserve.
+    let bytes = MemoryBudget::new(PoolLimit(settings.client_bytes_max).with_reserve());
     while let Some(frame) = receiver.receive().await? {
         let RequestFrame { number, request } = codec::decode(&frame)?;
         calls.reap();
@@ -110,10 +112,8 @@ async fn read<M: StateMachine>(
             continue;
         }
         let has_capacity = calls.tasks.len() < settings.client_calls_max;
-        let Some(held) = has_capacity
-            .then(|| ByteReservation::new(&bytes, request.bytes(), settings.client_bytes_max))
-            .flatten()
-        else {
+        let mut held = bytes.reservation();
+        if !(has_capacity && held.grow(request.bytes().min(settings.client_bytes_max))) {
             let response = match request {
                 PeerRequest::Echo => PeerResponse::Echo,
                 _ => PeerResponse::Overloaded,
@@ -123,7 +123,7 @@ async fn read<M: StateMachine>(
                 .await
                 .ok();
             continue;
-        };
+        }
         let withdrawn = calls.register(number, &request);
         let (responses, inner, voucher) = (responses.clone(), inner.clone(), voucher.clone());
         let seed = inner.state.env.entropy.next();
@@ -229,11 +229,7 @@ async fn handle_request<M: StateMachine>(
     {
         return rejection;
     }
-    let binding = match request {
-        PeerRequest::DatabaseWrite { binding, .. }
-        | PeerRequest::DatabaseWriteBatch { binding, .. } => binding,
-        _ => Binding::default(),
-    };
+    let binding = request.binding();
     match request {
         PeerRequest::Echo => PeerResponse::Echo,
         PeerRequest::Withdraw { .. } | PeerRequest::Voucher(_) => PeerResponse::Withdrawn,

@@ -15,19 +15,18 @@
 //! It waits only while the old leader responds to echo requests, because a node that is alive
 //! reports a definite outcome and the complete reply, which a retry might not get.
 
-use super::byte_limit::ByteReservation;
 use super::wire::{PeerRequest, PeerResponse, RequestFrame, ResponseFrame};
 use super::{Credentials, PeerError};
-use crate::codec;
 use crate::raft::Tasks;
+use crate::{DatabaseId, codec};
 use crate::{
     FrameReceiver, FrameSender, Lane, Link, NodeId, Peer, PeerService, Settings, Transport,
 };
 use bytes::Bytes;
-use sqlrep_env::Lock;
+use sqlrep_env::{Lock, PoolShare, Shares};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -63,7 +62,7 @@ struct Outgoing {
     /// See [`PeerService::voucher`].
     with_pass: bool,
     /// Keeps the call's bytes reserved while it is queued.
-    _held: Arc<ByteReservation>,
+    _held: Arc<PoolShare>,
     /// Set by the link when it sends the call, or by the caller when it withdraws the call,
     /// whichever happens first.
     taken: Arc<AtomicBool>,
@@ -144,9 +143,8 @@ pub(crate) struct Connections {
     unclaimed: Unclaimed,
     /// Maximum number of queued calls per peer, and separately of calls in flight.
     calls_max: usize,
-    /// Maximum total size in bytes of all outstanding calls.
-    bytes_max: usize,
-    bytes: Arc<AtomicUsize>,
+    /// The size of the outstanding calls.
+    bytes: Arc<Shares>,
     connections: Lock<BTreeMap<NodeId, Connection>>,
 }
 
@@ -166,8 +164,7 @@ impl Connections {
             unclaimed,
             tasks,
             calls_max: settings.client_calls_max,
-            bytes_max: settings.client_bytes_max,
-            bytes: Arc::default(),
+            bytes: Shares::new(settings.client_bytes_max),
             connections: Lock::default(),
         }
     }
@@ -179,13 +176,16 @@ impl Connections {
         &self,
         node: NodeId,
         peer: &Peer,
-        request: PeerRequest,
+        (database, request): (DatabaseId, PeerRequest),
         with_pass: bool,
         deadline: Instant,
         deposed: impl Future<Output = ()>,
     ) -> CallResult {
         check_size(request.bytes())?;
-        let held = ByteReservation::new(&self.bytes, request.bytes(), self.bytes_max);
+        // A call that exceeds the limit can still be sent alone.
+        let held = self
+            .bytes
+            .take(database, request.bytes().min(self.bytes.limit()));
         let held = Arc::new(held.ok_or(PeerError::Overloaded { node })?);
         let since = Instant::now();
         let taken = Arc::new(AtomicBool::new(false));

@@ -12,7 +12,6 @@
 //! | `wire`, `node_info`, `change` | message types |
 //! | `connections` | outgoing calls to members: queues, links and failures |
 //! | `one_shot` | calls to an address whose node is not known |
-//! | `byte_limit` | the limit on bytes in flight |
 //! | `describe` | human-readable descriptions of messages |
 //!
 //! Invariant 1: every queue is bounded. A call that does not fit is rejected, not delayed.
@@ -20,7 +19,6 @@
 //! Invariant 2: if a call fails after it was passed to a link, its outcome is unknown. If it fails
 //! earlier, it was definitely not delivered. The error distinguishes the two cases.
 
-mod byte_limit;
 mod change;
 mod connections;
 mod describe;
@@ -30,7 +28,6 @@ mod one_shot;
 mod successor;
 mod wire;
 
-pub(crate) use byte_limit::ByteReservation;
 pub(crate) use change::{ChangeError, ChangeRequest, Credentials, HOPS_MAX};
 pub(crate) use connections::limit_response_size;
 pub(crate) use node_info::{BootstrapConfig, ElectionState, NodeInfo};
@@ -41,7 +38,7 @@ pub use describe::{describe_entry, describe_frame};
 pub use error::PeerError;
 
 use crate::raft::{Raft, Tasks};
-use crate::{NodeId, StateMachine};
+use crate::{DatabaseId, NodeId, StateMachine};
 use async_trait::async_trait;
 use bytes::Bytes;
 use connections::Connections;
@@ -140,6 +137,17 @@ impl<M: StateMachine> Peers<M> {
         request: PeerRequest,
         deadline: Instant,
     ) -> Result<PeerResponse, PeerError> {
+        self.call_for(node, (request.binding().id, request), deadline)
+            .await
+    }
+
+    /// Like [`call`](Self::call), for a request whose database only the caller knows.
+    pub(crate) async fn call_for(
+        &self,
+        node: NodeId,
+        request: (DatabaseId, PeerRequest),
+        deadline: Instant,
+    ) -> Result<PeerResponse, PeerError> {
         self.call_until(node, request, deadline, std::future::pending())
             .await
     }
@@ -152,6 +160,17 @@ impl<M: StateMachine> Peers<M> {
         request: PeerRequest,
         deadline: Instant,
     ) -> Result<PeerResponse, PeerError> {
+        self.call_leader_for(leader, (request.binding().id, request), deadline)
+            .await
+    }
+
+    /// Like [`call_leader`](Self::call_leader), for a request whose database only the caller knows.
+    pub(crate) async fn call_leader_for(
+        &self,
+        leader: NodeId,
+        request: (DatabaseId, PeerRequest),
+        deadline: Instant,
+    ) -> Result<PeerResponse, PeerError> {
         let deposed = self.raft.wait_for_other_leader(leader);
         self.call_until(leader, request, deadline, deposed).await
     }
@@ -159,7 +178,7 @@ impl<M: StateMachine> Peers<M> {
     async fn call_until(
         &self,
         node: NodeId,
-        request: PeerRequest,
+        request: (DatabaseId, PeerRequest),
         deadline: Instant,
         deposed: impl Future<Output = ()>,
     ) -> Result<PeerResponse, PeerError> {

@@ -177,6 +177,16 @@ impl PeerRequest {
         }
     }
 
+    /// Returns the database that a write is for, and the default one for any other request.
+    pub(crate) fn binding(&self) -> Binding {
+        match self {
+            Self::DatabaseWrite { binding, .. } | Self::DatabaseWriteBatch { binding, .. } => {
+                *binding
+            }
+            _ => Binding::default(),
+        }
+    }
+
     /// Returns whether the request may change the database or the cluster.
     pub(crate) fn may_change(&self) -> bool {
         match self {

@@ -4,6 +4,8 @@
 
 use crate::Options;
 use crate::response::ApiError;
+use sqlrep_core::DatabaseId;
+use sqlrep_env::{PoolShare, Shares};
 use sqlrep_service::FeedError;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -24,8 +26,7 @@ const RENDERERS_MAX: usize = 2;
 
 /// The state that the streams of a server share.
 pub(crate) struct Streams {
-    slots: Arc<Semaphore>,
-    slots_max: usize,
+    slots: Arc<Shares>,
     /// One permit for each byte that streams hold between the chunks of a batch.
     memory: Arc<Semaphore>,
     charge_max: u32,
@@ -37,7 +38,7 @@ pub(crate) struct Streams {
 /// The admission of one stream. The stream counts as open until this value is dropped.
 pub(crate) struct Slot {
     pub(crate) streams: Arc<Streams>,
-    _permit: OwnedSemaphorePermit,
+    _share: PoolShare,
 }
 
 impl Streams {
@@ -48,8 +49,7 @@ impl Streams {
             share(options.answers_bytes_max),
         );
         Arc::new(Self {
-            slots: Arc::new(Semaphore::new(slots_max)),
-            slots_max,
+            slots: Shares::new(slots_max),
             memory: Arc::new(Semaphore::new(bytes)),
             charge_max: u32::try_from(bytes.div_ceil(BUDGET_SHARES)).unwrap_or(u32::MAX),
             renderers: Arc::new(Semaphore::new(RENDERERS_MAX)),
@@ -59,7 +59,7 @@ impl Streams {
 
     /// Returns the number of open streams.
     pub(crate) fn count(&self) -> usize {
-        self.slots_max - self.slots.available_permits()
+        self.slots.total()
     }
 
     /// Ends all streams, including those that open later.
@@ -75,11 +75,11 @@ impl Streams {
         FeedError::Unavailable("the node is shutting down".to_owned()).into()
     }
 
-    pub(crate) fn admit(self: &Arc<Self>) -> Result<Slot, ApiError> {
-        let limit = self.slots_max;
-        let permit = self.slots.clone().try_acquire_owned();
+    pub(crate) fn admit(self: &Arc<Self>, database: DatabaseId) -> Result<Slot, ApiError> {
+        let limit = self.slots.limit();
+        let share = self.slots.take(database, 1);
         Ok(Slot {
-            _permit: permit.map_err(|_| ApiError::TooManyStreams { limit })?,
+            _share: share.ok_or(ApiError::TooManyStreams { limit })?,
             streams: self.clone(),
         })
     }

@@ -97,7 +97,7 @@ async fn open(
             DatabaseError::NoFeed => FeedError::Disabled.into(),
             error => ApiError::of_database(&call.database, error),
         })?;
-    let slot = router.streams.admit()?;
+    let slot = router.streams.admit(database.admin.binding().id)?;
     let warnings = warn_of_unknown_tables(&*database.sql, &request.tables).await;
     ChangeStream::open(feed, slot, consumer, request, &warnings).await
 }

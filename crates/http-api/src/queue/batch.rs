@@ -9,8 +9,8 @@
 //!
 //! Invariant: a request gets a new key only if it can never be executed under its previous key.
 
+use crate::body_memory::BodyMemory;
 use sqlrep_core::{IdempotencyKey, LogIndex, Retry, WriteError};
-use sqlrep_env::Reservation;
 use sqlrep_service::Executed;
 use sqlrep_service::monitor::Listing;
 use sqlrep_sql::{Outcome, Request};
@@ -30,7 +30,7 @@ pub(crate) struct Queued {
     pub(crate) key: Option<IdempotencyKey>,
     pub(crate) bytes: usize,
     /// Memory reserved for the request body, released on drop.
-    pub(crate) _reservation: Reservation,
+    pub(crate) _reservation: BodyMemory,
     pub(crate) listing: Option<Listing>,
     /// Channel for sending the result to the client, if the client is waiting for it.
     pub(crate) done: Option<oneshot::Sender<Result<Completion, WriteError>>>,

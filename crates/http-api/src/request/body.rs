@@ -1,11 +1,11 @@
 //! Reads a request body into memory, enforcing size limits and a minimum transfer rate.
 
 use crate::Options;
+use crate::body_memory::BodyMemory;
 use crate::response::ApiError;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use sqlrep_env::Reservation;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -30,7 +30,7 @@ const PROGRESS_BYTES: usize = 256 << 10;
 pub(crate) async fn read<B>(
     body: B,
     options: &Options,
-    reservation: &mut Reservation,
+    reservation: &mut BodyMemory,
     expects_continue: bool,
 ) -> Result<Bytes, ApiError>
 where
@@ -60,7 +60,7 @@ where
 }
 
 /// Returns the size of the largest body that can ever be accepted, and the flag that sets it.
-fn size_limit(options: &Options, reservation: &Reservation) -> (usize, &'static str) {
+fn size_limit(options: &Options, reservation: &BodyMemory) -> (usize, &'static str) {
     let limit = options.body_bytes_max.min(reservation.capacity());
     match options.caller.bodies_bytes_max == Some(limit) {
         true => (limit, "--client-bytes"),
@@ -107,7 +107,7 @@ where
     async fn collect(
         &mut self,
         (limit, flag): (usize, &'static str),
-        reservation: &mut Reservation,
+        reservation: &mut BodyMemory,
     ) -> Result<Bytes, ApiError> {
         if self.announced > limit {
             return Err(ApiError::BodyTooLarge { limit, flag });

@@ -111,7 +111,7 @@ where
         return Err(ApiError::MethodNotAllowed);
     }
     let options = hrana_options::parse(router, call, permit.client)?;
-    let mut reservation = router.bodies.reservation_within(&permit.bodies);
+    let mut reservation = router.bodies.begin(call.database.clone(), &permit.bodies);
     let expects_continue = call.headers.contains_key(EXPECT);
     let body = body::read(
         body,

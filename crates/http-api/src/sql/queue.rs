@@ -1,5 +1,6 @@
 //! The handler of `/db/execute?queue`, which passes a request to the write queue.
 
+use crate::body_memory::BodyMemory;
 use crate::queue::Queued;
 use crate::request::{Call, idempotency, parse};
 use crate::response::{ApiError, OUTCOME, Response, json, write_outcome_header};
@@ -7,7 +8,6 @@ use crate::router::Router;
 use crate::sql::durable;
 use serde_json::json;
 use sqlrep_core::WriteError;
-use sqlrep_env::Reservation;
 use sqlrep_service::Role;
 use sqlrep_sql::Request;
 use tokio::sync::oneshot;
@@ -17,7 +17,7 @@ pub(crate) async fn accept(
     router: &Router,
     call: &Call<'_>,
     body: &[u8],
-    reservation: Reservation,
+    reservation: BodyMemory,
 ) -> Result<Response, ApiError> {
     durable::is_requested(router, call)?;
     let waits = call.params.has("wait");

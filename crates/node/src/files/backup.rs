@@ -1,6 +1,7 @@
 //! Streams one committed state of the database as a SQLite file, a vacuumed copy or a SQL dump.
 
 use super::scratch::{Scratch, ScratchSpace};
+use super::slots::{Slot, Slots};
 use super::{failed, replica_error, script_error, validate};
 use crate::machine::Member;
 use crate::requests::Gate;
@@ -16,8 +17,8 @@ use sqlrep_sql::Functions;
 use sqlrep_vfs::rusqlite::{self, Connection};
 use std::io::{self, Write};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 /// Maximum number of chunks buffered for the consumer.
 const CHUNKS_MAX: usize = 4;
@@ -25,20 +26,15 @@ const CHUNKS_MAX: usize = 4;
 /// Size of a chunk in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Waits until another dump or vacuumed copy may begin. SQLite keeps files open for it, for as long
-/// as its consumer takes, and all nodes of a process share the limit on open files.
-async fn admit_conversion(wait_max: Duration) -> Result<SemaphorePermit<'static>, FileError> {
-    static SLOTS: LazyLock<Semaphore> = LazyLock::new(|| {
-        let slots = sqlrep_disk::descriptors::reserve().div_ceil(32);
-        Semaphore::new(usize::try_from(slots).expect("the reserve is small"))
-    });
-    match tokio::time::timeout(wait_max, SLOTS.acquire()).await {
-        Ok(slot) => Ok(slot.expect("the semaphore is never closed")),
-        Err(_) => Err(failed(
-            "too many SQL dumps and vacuumed backups are in progress; retry later",
-        )),
-    }
-}
+/// Maximum number of concurrent exports of a node that need no conversion.
+const EXPORTS_MAX: usize = 32;
+
+/// The dumps and vacuumed copies. SQLite keeps files open for each, for as long as its consumer
+/// takes, and all nodes of a process share the limit on open files.
+static CONVERSIONS: LazyLock<Slots> = LazyLock::new(|| {
+    let slots = sqlrep_disk::descriptors::reserve().div_ceil(32);
+    Slots::new(usize::try_from(slots).expect("the reserve is small"))
+});
 
 type Chunk = Result<Bytes, String>;
 
@@ -101,7 +97,7 @@ struct Job {
     scratch: ScratchSpace,
     functions: Functions,
     options: BackupOptions,
-    _slot: Option<SemaphorePermit<'static>>,
+    _slot: Slot,
 }
 
 /// Streams the database to clients.
@@ -110,18 +106,27 @@ pub(crate) struct Downloads {
     pub(crate) gate: Arc<Gate>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) scratch: ScratchSpace,
+    pub(crate) slots: Slots,
 }
 
 impl Downloads {
+    /// Creates the slots that all databases of a node share.
+    pub(crate) fn slots() -> Slots {
+        Slots::new(EXPORTS_MAX)
+    }
+
     pub(crate) async fn stream(&self, options: BackupOptions) -> Result<Backup, FileError> {
         self.gate.admit(options.wait_max).await?;
         if options.vacuum && options.format != BackupFormat::Sqlite {
             return Err(FileError::Input("invalid backup format".to_owned()));
         }
-        let slot = match options.vacuum || options.format == BackupFormat::Sql {
-            true => Some(admit_conversion(options.wait_max).await?),
-            false => None,
+        let (slots, what) = match options.vacuum || options.format == BackupFormat::Sql {
+            true => (&*CONVERSIONS, "SQL dumps and vacuumed backups"),
+            false => (&self.slots, "exports"),
         };
+        let slot = timeout(options.wait_max, slots.acquire(self.member.binding().id)).await;
+        let slot =
+            slot.map_err(|_| failed(format!("too many {what} are in progress; retry later")))?;
         let level = match options.local {
             true => ReadLevel::None,
             false => ReadLevel::Linearizable,

@@ -16,6 +16,7 @@
 //! | `validate` | validating and converting uploaded files with SQLite |
 //! | `scratch` | temporary files |
 //! | `replicate` | sending a file through the leader's log |
+//! | `slots` | limiting concurrent exports |
 //! | `turns` | ordering concurrent loads |
 //!
 //! # Invariants
@@ -30,6 +31,7 @@ mod missing;
 mod replicate;
 mod request;
 mod scratch;
+mod slots;
 mod turns;
 mod vacuum;
 mod validate;
@@ -38,6 +40,7 @@ pub(crate) use backup::Downloads;
 pub(crate) use load::{Announce, EMPTY, Loads, Prepared};
 pub(crate) use missing::find_missing_parts;
 pub(crate) use scratch::ScratchSpace;
+pub(crate) use slots::Slots;
 pub(crate) use turns::LoadTurns;
 pub(crate) use vacuum::{Vacuum, is_vacuum};
 

@@ -6,7 +6,7 @@ use crate::backup::Backups;
 use crate::changes::Feed;
 use crate::cluster::{Members, Probes, Roles, SettingsChanges};
 use crate::extensions::ExtensionState;
-use crate::files::ScratchSpace;
+use crate::files::{Downloads, ScratchSpace};
 use crate::initial_data::InitialState;
 use crate::mount::NodeMounts;
 use crate::peer::{AdvertisedAddresses, Description, Peers};
@@ -135,6 +135,7 @@ fn factory(
         },
         query_latency: Arc::default(),
         write_latency: Arc::default(),
+        export_slots: Downloads::slots(),
         load_turns: Arc::default(),
     }
 }

@@ -1,7 +1,7 @@
 //! Creates the components of a database from the resources that all databases share.
 
 use super::database::DatabaseService;
-use crate::files::{Downloads, LoadTurns, Loads, ScratchSpace, Vacuum};
+use crate::files::{Downloads, LoadTurns, Loads, ScratchSpace, Slots, Vacuum};
 use crate::peer::Peers;
 use crate::requests::{Gate, Queries, Writes};
 use crate::session::{SessionContext, SessionOpener, SessionRouter};
@@ -17,6 +17,7 @@ pub(crate) struct DatabaseFactory {
     pub(crate) session_workers: Arc<Pool>,
     pub(crate) read_budget: Arc<MemoryBudget>,
     pub(crate) scratch: ScratchSpace,
+    pub(crate) export_slots: Slots,
     pub(crate) load_turns: Arc<LoadTurns>,
     pub(crate) query_latency: Arc<Latency>,
     pub(crate) write_latency: Arc<Latency>,
@@ -75,6 +76,7 @@ impl DatabaseFactory {
                 gate: gate.clone(),
                 replica: storage.replica.clone(),
                 scratch: self.scratch.clone(),
+                slots: self.export_slots.clone(),
             },
             vacuum: Vacuum {
                 peers: peers.clone(),

@@ -8,7 +8,7 @@ use crate::settings::SharedSettings;
 use crate::storage::Storage;
 use crate::{Mode, QUERY_RUN_MAX};
 use sqlrep_core::{LogIndex, ReadBound, ReadError, ReadLevel};
-use sqlrep_env::{Env, MemoryBudget, Pool};
+use sqlrep_env::{Env, MemoryBudget, Pool, PoolLimit};
 use sqlrep_replica::{InlineWrites, Replica, ReplicaError};
 use sqlrep_service::{End, SessionError, SessionOptions};
 use sqlrep_sql::SqlFailure;
@@ -18,9 +18,6 @@ use std::sync::Arc;
 /// Number of workers that run session statements. One session delays others only if all workers are
 /// busy.
 const WORKERS: usize = 4;
-
-/// Capacity of the job queue. Each session has at most one live job and one abandoned job.
-const JOBS_MAX: usize = 2 * super::SESSIONS_MAX;
 
 /// The resources shared by all transactions of a node.
 pub(crate) struct SessionContext {
@@ -52,7 +49,14 @@ impl Version {
 impl SessionContext {
     /// Starts the workers, which the sessions of all databases share.
     pub(crate) fn start_pool(env: &Env) -> Arc<Pool> {
-        Arc::new(Pool::start(&*env.executor, "session", WORKERS, JOBS_MAX))
+        // Each session has at most one live job and one abandoned job.
+        let jobs_max = 2 * PoolLimit(super::SESSIONS_MAX).with_reserve();
+        Arc::new(Pool::with_reserve(
+            &*env.executor,
+            "session",
+            WORKERS,
+            jobs_max,
+        ))
     }
 
     pub(crate) fn new(
@@ -113,7 +117,7 @@ impl SessionContext {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SessionError> {
         let (run, receiver) = awaited(job);
-        let sent = self.pool.send(run);
+        let sent = self.pool.send_for(self.member.binding().id, run);
         let lost = |what: &str| SessionError::Ended(End::Failed(what.to_owned()));
         sent.map_err(|_| lost("too many session statements are queued"))?;
         receiver.await.map_err(|_| lost("the node is stopping"))

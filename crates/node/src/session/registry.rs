@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! 1. At most [`SESSIONS_MAX`] sessions are open or being opened.
+//! 1. At most [`SESSIONS_MAX`] sessions are open or being opened, plus the reserve of [`Shares`].
 //! 2. The reason why a session ended is kept for [`ENDED_KEPT_FOR`], unless [`ENDED_KEPT_MAX`]
 //!    further sessions end first.
 
@@ -11,7 +11,7 @@ use super::dedup::CallDedup;
 use super::task::{CALLS_MAX, Call, SessionTask};
 use super::transaction::Transaction;
 use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, NodeId, WriteError};
-use sqlrep_env::{Env, Lock, Moment};
+use sqlrep_env::{Env, Lock, Moment, PoolShare, Shares};
 use sqlrep_service::{CallNumber, Committed, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Reply, Request};
 use std::collections::{BTreeMap, VecDeque};
@@ -51,8 +51,6 @@ struct State {
     /// The call queue of each open session. `None` marks an abandoned session, which ends after its
     /// queued calls.
     open: BTreeMap<SessionId, (Option<mpsc::Sender<Call>>, OpenSession)>,
-    /// Number of slots reserved for sessions that are being opened.
-    opening: usize,
     ended: BTreeMap<SessionId, End>,
     order: VecDeque<(Moment, SessionId)>,
     /// For each database, the open session that most recently obtained the writer under a name. No
@@ -79,6 +77,7 @@ impl State {
 pub(crate) struct Registry {
     owner: NodeId,
     env: Env,
+    slots: Arc<Shares>,
     state: Lock<State>,
     /// Whether the node is stopping.
     stopping: watch::Sender<bool>,
@@ -86,13 +85,10 @@ pub(crate) struct Registry {
     count: watch::Sender<usize>,
 }
 
-/// A slot reserved for a session that is being opened.
-pub(super) struct Slot(Arc<Registry>, DatabaseId);
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        self.0.state.lock().opening -= 1;
-    }
+/// The place of a session that is open or being opened.
+pub(super) struct Slot {
+    database: DatabaseId,
+    _share: PoolShare,
 }
 
 /// Records the end of a session when dropped, even if the session's task is canceled.
@@ -115,23 +111,24 @@ impl Registry {
         Arc::new(Self {
             owner,
             env,
+            slots: Shares::new(SESSIONS_MAX),
             state: Lock::default(),
             stopping: watch::channel(false).0,
             count: watch::channel(0).0,
         })
     }
 
-    pub(super) fn reserve(self: &Arc<Self>, database: DatabaseId) -> Result<Slot, SessionError> {
+    pub(super) fn reserve(&self, database: DatabaseId) -> Result<Slot, SessionError> {
         if *self.stopping.borrow() {
             return Err(WriteError::Stopped.into());
         }
-        let mut state = self.state.lock();
-        if state.open.len() + state.opening >= SESSIONS_MAX {
-            let limit = SESSIONS_MAX;
-            return Err(SessionError::Full { limit });
-        }
-        state.opening += 1;
-        Ok(Slot(self.clone(), database))
+        let full = SessionError::Full {
+            limit: SESSIONS_MAX,
+        };
+        Ok(Slot {
+            database,
+            _share: self.slots.take(database, 1).ok_or(full)?,
+        })
     }
 
     /// Starts the task of a new session in a reserved slot.
@@ -146,7 +143,7 @@ impl Registry {
         let (sender, calls) = mpsc::channel(CALLS_MAX);
         let shown = OpenSession {
             id,
-            database: slot.1,
+            database: slot.database,
             since: self.env.clock.now(),
             holds_writer: transaction.holds_writer(),
             cancellation: Cancellation::default(),
@@ -171,14 +168,13 @@ impl Registry {
             state.opened += 1;
             self.count.send_replace(state.open.len());
         }
-        drop(slot);
         tracing::debug!(session = %id, begin = ?options.begin, "session opened");
         tokio::spawn(async move {
             let (end, respond) = task.run_to_end().await;
             entry.end = end;
             // Record the end and release the writer first, then respond to the last call, and then
             // fail the queued calls.
-            drop(entry);
+            drop((slot, entry));
             drop(task.transaction);
             respond();
             drop(task.calls);

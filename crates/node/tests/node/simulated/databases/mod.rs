@@ -4,6 +4,7 @@ mod backups;
 mod catalog;
 mod copies;
 mod feed;
+mod isolation;
 mod limits;
 mod lookahead;
 mod losses;

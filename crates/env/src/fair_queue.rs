@@ -1,17 +1,10 @@
 //! The order in which the jobs of several databases get a pool's workers.
 //!
-//! One database can fill the pool and its queue. Each has a reserve beyond its limit, which only a
-//! database that has next to nothing in it may use. The database with the fewest running jobs goes
-//! first, and otherwise the oldest job.
+//! The workers and the queue each follow the rule of `shares`. The database with the fewest running
+//! jobs goes first, and otherwise the oldest job.
 
-use sqlrep_core::DatabaseId;
+use crate::{DatabaseId, PoolLimit};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The queue's reserve is this part of its limit.
-const QUEUE_RESERVE_DIVISOR: usize = 4;
-
-/// A database may use the queue's reserve while it has less than this part of the limit.
-const QUEUE_SHARE_DIVISOR: usize = 64;
 
 /// The number of a database's running jobs, and the sequence number of its oldest waiting one.
 type Rank = (usize, u64, DatabaseId);
@@ -27,8 +20,11 @@ impl<J> Lane<J> {
     }
 }
 
-pub(crate) struct FairQueue<J> {
-    /// The databases that have a waiting or running job.
+/// The waiting and running jobs of a pool.
+#[doc(hidden)]
+pub struct FairQueue<J> {
+    /// The databases that have a waiting or running job. The only one stays when it is idle,
+    /// because most nodes have one database.
     lanes: BTreeMap<DatabaseId, Lane<J>>,
     ranks: BTreeSet<Rank>,
     waiting: usize,
@@ -39,7 +35,8 @@ pub(crate) struct FairQueue<J> {
 
 impl<J> FairQueue<J> {
     /// Creates a queue for a pool whose workers beyond `running_max` are the reserve.
-    pub(crate) const fn new(running_max: usize, waiting_max: usize) -> Self {
+    #[must_use]
+    pub const fn new(running_max: usize, waiting_max: usize) -> Self {
         Self {
             lanes: BTreeMap::new(),
             ranks: BTreeSet::new(),
@@ -65,37 +62,38 @@ impl<J> FairQueue<J> {
         self.waiting += lane.waiting.len();
         self.running += lane.running;
         self.ranks.extend(lane.rank(owner));
-        if lane.waiting.is_empty() && lane.running == 0 {
+        if lane.waiting.is_empty() && lane.running == 0 && self.lanes.len() > 1 {
             self.lanes.remove(&owner);
         }
         result
     }
 
-    pub(crate) const fn waiting(&self) -> usize {
+    /// Returns the number of waiting jobs.
+    #[must_use]
+    pub const fn waiting(&self) -> usize {
         self.waiting
     }
 
-    pub(crate) fn has_room_for(&self, owner: DatabaseId) -> bool {
-        let Some(excess) = self.waiting.checked_sub(self.waiting_max) else {
-            return true;
-        };
+    /// Returns whether another job of this database may wait.
+    #[must_use]
+    pub fn has_room_for(&self, owner: DatabaseId) -> bool {
         let own = self.lanes.get(&owner).map_or(0, |lane| lane.waiting.len());
-        excess < self.waiting_max.div_ceil(QUEUE_RESERVE_DIVISOR)
-            && own < self.waiting_max.div_ceil(QUEUE_SHARE_DIVISOR)
+        PoolLimit(self.waiting_max).allows(self.waiting + 1, own + 1)
     }
 
     /// Adds a job, whose `number` must be higher than all earlier ones.
-    pub(crate) fn push(&mut self, owner: DatabaseId, number: u64, job: J) {
+    pub fn push(&mut self, owner: DatabaseId, number: u64, job: J) {
         self.change(owner, |lane| lane.waiting.insert(number, job));
     }
 
     /// Removes a job if it is still waiting.
-    pub(crate) fn withdraw(&mut self, owner: DatabaseId, number: u64) -> Option<J> {
+    pub fn withdraw(&mut self, owner: DatabaseId, number: u64) -> Option<J> {
+        self.lanes.get(&owner)?.waiting.get(&number)?;
         self.change(owner, |lane| lane.waiting.remove(&number))
     }
 
     /// Removes all waiting jobs.
-    pub(crate) fn drain(&mut self) -> Vec<J> {
+    pub fn drain(&mut self) -> Vec<J> {
         let next = || {
             let &(_, number, owner) = self.ranks.first()?;
             self.withdraw(owner, number)
@@ -104,12 +102,14 @@ impl<J> FairQueue<J> {
     }
 
     /// Returns whether a free worker would get a job.
-    pub(crate) fn can_start(&self) -> bool {
-        (self.ranks.first()).is_some_and(|(own, ..)| *own == 0 || self.running < self.running_max)
+    #[must_use]
+    pub fn can_start(&self) -> bool {
+        (self.ranks.first())
+            .is_some_and(|(own, ..)| PoolLimit(self.running_max).allows(self.running + 1, own + 1))
     }
 
     /// Returns the job for a free worker, which counts as running until [`finish`](Self::finish).
-    pub(crate) fn start(&mut self) -> Option<(DatabaseId, J)> {
+    pub fn start(&mut self) -> Option<(DatabaseId, J)> {
         let &(_, number, owner) = self.ranks.first().filter(|_| self.can_start())?;
         self.change(owner, |lane| {
             lane.running += 1;
@@ -117,7 +117,8 @@ impl<J> FairQueue<J> {
         })
     }
 
-    pub(crate) fn finish(&mut self, owner: DatabaseId) {
+    /// Records the end of a job.
+    pub fn finish(&mut self, owner: DatabaseId) {
         self.change(owner, |lane| lane.running -= 1);
     }
 }
@@ -144,7 +145,7 @@ mod tests {
         for owner in [busy, busy, other, other] {
             queue.finish(owner);
         }
-        assert!(queue.lanes.is_empty() && queue.ranks.is_empty());
+        assert!(queue.lanes.len() == 1 && queue.ranks.is_empty());
     }
 
     #[test]
