@@ -234,6 +234,9 @@ pub trait Databases<M>: Send + Sync {
     /// Returns whether there is memory for the results of further early entries.
     fn has_room_ahead(&self) -> bool;
 
+    /// Returns false while a fork or a load has to wait for a checkpoint, which is then due.
+    fn has_room_for_copy(&self) -> bool;
+
     /// Sets the size limit of each database for all later entries, with 0 for no limit.
     fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>);
 

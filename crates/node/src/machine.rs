@@ -169,6 +169,10 @@ impl Databases<Self> for Machine {
         self.replica().has_room_ahead()
     }
 
+    fn has_room_for_copy(&self) -> bool {
+        self.replica().has_room_for_copy()
+    }
+
     fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>) {
         self.replica().store().limit_tenants(bytes_max);
     }

@@ -29,6 +29,7 @@ mod change_sink;
 mod checkpoint_stats;
 mod chunk;
 pub mod codec;
+mod copies;
 mod database;
 mod deprecated;
 mod error;

@@ -56,6 +56,7 @@ pub(super) async fn run_checkpoints<M: StateMachine>(
                 None => return,
             },
             () = state.ticker.next(every) => None,
+            () = state.checkpoint_awaited.notified() => None,
         };
         let now = request.as_ref().is_some_and(|request| request.now);
         let outcome = checkpointer

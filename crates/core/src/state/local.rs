@@ -13,7 +13,7 @@ use bytes::Bytes;
 use sqlrep_env::{Env, Pool};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 /// Number of databases that are opened at the same time, and that may wait for that.
 const OPENERS: usize = 2;
@@ -81,6 +81,8 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub catalog: watch::Sender<Catalog>,
     /// Whether only a cut lets the applied state be checkpointed.
     pub cut: watch::Sender<CutNeed>,
+    /// Starts a checkpoint that is due, ahead of the periodic check.
+    pub checkpoint_awaited: Notify,
     /// The status of loads at the applied entry.
     pub loads: watch::Sender<Loads>,
     /// Whether the state is trusted.
@@ -143,6 +145,7 @@ impl<M: StateMachine> LocalState<M> {
             key_limits,
             catalog: watch::channel(start.catalog.clone()).0,
             cut: watch::channel(CutNeed::None).0,
+            checkpoint_awaited: Notify::new(),
             loads: watch::channel(Loads::default()).0,
             trust: watch::channel(trust).0,
             delivered: AtomicU64::new(0),

@@ -13,7 +13,8 @@ use crate::write::Writes;
 use crate::write::attempts::is_not_proposed;
 use crate::write::writes::{call_error_to_write_error, leader_wait_ms};
 use crate::{
-    Binding, CatalogChange, CatalogError, DatabaseId, EntryId, StateMachine, WriteError, codec,
+    Binding, CatalogChange, CatalogError, Contents, DatabaseId, EntryId, StateMachine, WriteError,
+    codec,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,6 +119,15 @@ impl<M: StateMachine> Writes<M> {
             waited: since.elapsed(),
         };
         drop(timeout_at(deadline, own).await.map_err(expired)?);
+        let _copy = match &change {
+            CatalogChange::Create { contents, .. } if *contents != Contents::Empty => {
+                // The rejection must arrive before the caller gives up with an unknown outcome.
+                let wait_max = Duration::from_millis(leader_wait_ms(deadline));
+                let admitted = timeout(wait_max, self.copies.admit(&self.state)).await;
+                Some(admitted.map_err(|_| WriteError::Overloaded)??)
+            }
+            _ => None,
+        };
         let mut targets = change.targets();
         if !targets.iter().all(|target| self.state.is_bound(*target)) {
             return self.outcome_of(&key).unwrap_or(Err(CatalogError::Unbound));

@@ -36,6 +36,10 @@ impl<M: StateMachine> Writes<M> {
         chunks: &[Bytes],
         base: Option<u64>,
     ) -> Result<(), WriteError> {
+        if part == 1 && binding.id != DatabaseId::DEFAULT {
+            // Only one load runs at a time, so it needs no permit.
+            drop(self.copies.admit(&self.state).await?);
+        }
         let staged = self.state.loads.borrow().staged;
         if part == 1 && staged.is_some_and(|(staged, _)| staged != load) {
             return Err(WriteError::Overloaded);

@@ -14,6 +14,7 @@
 mod attempts;
 mod batcher;
 mod catalog;
+mod copies;
 mod counters;
 mod load;
 mod ordered;

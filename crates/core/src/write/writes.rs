@@ -18,6 +18,7 @@ use crate::state::in_flight::reply_to;
 use crate::state::keys::KeyOutcome;
 use crate::state::{Done, Key, Keyed, LocalState, QueueResponse};
 use crate::write::attempts::{Attempts, Written};
+use crate::write::copies::CopyAdmission;
 use crate::write::pending::PendingWrites;
 use crate::write::requests::ResponseOf;
 use crate::write::writers::{Writer, Writers};
@@ -52,6 +53,7 @@ pub(crate) struct Writes<M: StateMachine> {
     pub(super) peers: Arc<Peers<M>>,
     pub(crate) writers: Arc<Writers<M>>,
     pub(crate) pending: PendingWrites,
+    pub(super) copies: CopyAdmission,
     /// Number of gateway keys that this node has generated for forwarded writes.
     gateway_keys: AtomicU64,
     pub(super) tasks: Tasks,
@@ -67,6 +69,7 @@ impl<M: StateMachine> Writes<M> {
             state,
             peers,
             pending: PendingWrites::new(),
+            copies: CopyAdmission::new(),
             gateway_keys: AtomicU64::new(0),
             tasks,
         }

@@ -5,6 +5,7 @@ mod tenancy;
 use crate::capture::load_events;
 use crate::change_sink::{Feed, join_mode_metadata};
 use crate::checkpoint_stats::CheckpointStats;
+use crate::copies::Copies;
 use crate::reader_settings::SharedSettings;
 use crate::sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SqlMemory};
 use crate::{
@@ -48,6 +49,7 @@ pub struct Replica {
     /// checkpoint step or by an install, which cancels the checkpoint (invariant 2).
     base: Lock<Option<RunningCheckpoint>>,
     checkpoint_stats: CheckpointStats,
+    copies: Lock<Copies>,
     functions: Functions,
     sql_memory: SqlMemory,
     internal_errors: AtomicU64,
@@ -92,6 +94,7 @@ impl Replica {
             accumulated: Lock::new(accumulated),
             base: Lock::new(None),
             checkpoint_stats: CheckpointStats::default(),
+            copies: Lock::default(),
             functions: Functions::default(),
             sql_memory: SqlMemory::new(SQL_MEMORY_BYTES_DEFAULT),
             internal_errors: AtomicU64::new(0),
@@ -339,7 +342,9 @@ impl Replica {
     }
 
     fn begin(&self, log_durable: EntryId, now: bool) -> Option<RunningCheckpoint> {
-        if !now && !self.store.is_memory_full() && !self.policy.due(&self.pressure()) {
+        let has_copies = self.copied_bytes() > self.store.version_bytes_max() / 2;
+        if !now && !has_copies && !self.store.is_memory_full() && !self.policy.due(&self.pressure())
+        {
             return None;
         }
         let replay = self.accumulated.lock().replay;
@@ -517,6 +522,9 @@ impl Replica {
         *base = None;
         self.store.install(installer)?;
         drop(base);
+        if let Some(root) = &self.root {
+            root.record_copy(index, &self.store);
+        }
         if load_time.is_none() {
             self.resume_feed();
         }

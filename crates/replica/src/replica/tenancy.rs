@@ -85,7 +85,29 @@ impl Replica {
         })?;
         let events = EntryEvents::Known(time, vec![Item::Replaced]);
         self.feed.defer(at.index.0, tenant.id(), events);
+        self.record_copy(at.index.0, tenant);
         Ok(())
+    }
+
+    pub(super) fn record_copy(&self, index: u64, tenant: &Store) {
+        let pages = u64::from(tenant.committed().pages.0);
+        self.copies
+            .lock()
+            .record(index, pages * u64::from(tenant.page_size().bytes()));
+    }
+
+    pub(super) fn copied_bytes(&self) -> u64 {
+        let durable = self.store.durable().position.map_or(0, |at| at.index);
+        self.copies.lock().bytes_after(durable)
+    }
+
+    /// See [`Databases::has_room_for_copy`](sqlrep_core::Databases::has_room_for_copy).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_room_for_copy(&self) -> bool {
+        // A load prevents checkpoints, possibly for hours. The spill file is the limit meanwhile.
+        self.copied_bytes() <= self.store.version_bytes_max()
+            || (self.is_staged() && !self.store.is_memory_full())
     }
 
     /// Runs `finish`, which finishes an entry of the default database although tenants still have

@@ -1,6 +1,6 @@
 //! What one busy database, or many, can take from the others.
 
-use super::{insert, open, start, try_write};
+use super::{catalog, fill, insert, open, start, try_write};
 use crate::simulated::mode::test_in_both_modes;
 use crate::simulated::sessions::leader;
 use crate::simulated::world::{World, simulated};
@@ -53,7 +53,36 @@ fn a_waiting_forwarded_write_leaves_room_for_another_database() {
     });
 }
 
+fn forks_and_loads_wait_for_checkpoints() {
+    simulated(async || {
+        let mut world = World::with_size(3, 1);
+        world.configure = |_, options| options.version_bytes_max = 1 << 20;
+        let nodes = start(&mut world, &["small", "large"]).await;
+        // The large database is copied by a load.
+        for (source, rows, count, backlog_max) in [("small", 5, 30, 8), ("large", 45, 4, 2)] {
+            fill(&nodes[0], source, rows).await;
+            let fork = async |number| {
+                catalog(&nodes[0])
+                    .fork(source, &format!("{source}{number}"))
+                    .await
+                    .unwrap();
+                let durable = nodes[0].status().log.durable.map(|at| at.index);
+                let rows = catalog(&nodes[0]).watch().borrow().clone();
+                let copies = rows
+                    .live()
+                    .filter(|row| row.name.starts_with(source) && row.name != source);
+                copies
+                    .filter(|row| Some(row.binding.since) > durable)
+                    .count()
+            };
+            let backlog = join_all((0..count).map(fork)).await.into_iter().max();
+            assert!(backlog <= Some(backlog_max), "{source}: {backlog:?}");
+        }
+    });
+}
+
 test_in_both_modes!(
+    forks_and_loads_wait_for_checkpoints,
     sessions_of_one_database_leave_room_for_another,
     a_waiting_forwarded_write_leaves_room_for_another_database,
 );
