@@ -144,6 +144,7 @@ impl Loads {
         announce: Option<Announce<'_>>,
     ) -> Result<(Loaded, Counters), FileError> {
         let _guard = self.lock.try_lock().map_err(|_| FileError::Busy)?;
+        let _upload = self.replicator.turns.admit_upload().await;
         let scratch = self.scratch.clone();
         let upload = Upload {
             file: scratch.file()?,
@@ -217,6 +218,7 @@ impl Loads {
     /// Replaces the database with a compacted copy of itself. Fails if the database is modified in
     /// the meantime. The caller holds the lock for loads.
     pub(super) async fn replace_with_compacted_copy(&self) -> Result<EntryId, FileError> {
+        let _upload = self.replicator.turns.admit_upload().await;
         let (scratch, replica) = (self.scratch.clone(), self.storage.replica.clone());
         let upload = Upload {
             file: scratch.file()?,

@@ -114,7 +114,7 @@ pub(crate) struct Replicator {
     peers: Peers,
     settings: SharedSettings,
     env: Env,
-    turns: Arc<LoadTurns>,
+    pub(super) turns: Arc<LoadTurns>,
     pages: AtomicU64,
     replicated: AtomicU64,
 }
@@ -154,7 +154,12 @@ impl Replicator {
     pub(crate) async fn load_locally(&self, step: LoadStep) -> StepResult {
         let member = &self.peers.member;
         let (LoadStep::Part { load, .. } | LoadStep::End { load, .. }) = step;
-        let turn = self.turns.step(member.binding().id, load, step.is_last())?;
+        let turn = match step {
+            LoadStep::Part { part: 1, .. } => {
+                self.turns.first_step(member.binding().id, load).await
+            }
+            _ => self.turns.step(member.binding().id, load, step.is_last())?,
+        };
         let result = match step {
             LoadStep::Part {
                 load,
@@ -228,6 +233,7 @@ impl Replicator {
         self.peers
             .check_members_support("a database")
             .map_err(failed)?;
+        let _sending = self.turns.sending.lock().await;
         let until = Instant::now() + REPLICATE_MAX;
         if self.settings.get().change_feed {
             chunks.set_time(self.env.clock.wall());
@@ -260,7 +266,8 @@ impl Replicator {
         })
         .await?;
         let mut parts = 0;
-        let mut part = on(reader, Part::next).await?;
+        // The first part waits on the leader for its turn, so it has only the header.
+        let mut part = on(reader, |from| Part::next(from, 1)).await?;
         while !part.chunks.is_empty() {
             parts += 1;
             self.set_progress(part.pages, part.before);
@@ -271,7 +278,8 @@ impl Replicator {
                 base,
             };
             // Read the next part while this part is being replicated.
-            let (stepped, next) = tokio::join!(self.step(&step), on(reader, Part::next));
+            let next = on(reader, |from| Part::next(from, PART_BYTES));
+            let (stepped, next) = tokio::join!(self.step(&step), next);
             if stepped?.is_none() {
                 return Ok(None);
             }
@@ -304,10 +312,10 @@ struct Part {
 }
 
 impl Part {
-    fn next(from: &mut DatabaseChunks) -> Result<Self, ReplicaError> {
+    fn next(from: &mut DatabaseChunks, bytes_min: usize) -> Result<Self, ReplicaError> {
         let (pages, before) = from.progress();
         let (mut chunks, mut bytes) = (Vec::new(), 0);
-        while bytes < PART_BYTES
+        while bytes < bytes_min
             && let Some(chunk) = from.next_chunk()?
         {
             bytes += chunk.len();

@@ -5,10 +5,14 @@
 use sqlrep_core::{DatabaseId, WriteError};
 use sqlrep_env::Lock;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout};
 
 /// Time after its last step at which a load counts as abandoned.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Maximum number of files that a node receives or compacts at once. Each has a thread and buffers.
+const UPLOADS_MAX: usize = 8;
 
 struct Turn {
     /// The database, and the load unless it is one of the default database.
@@ -18,8 +22,29 @@ struct Turn {
     last: Instant,
 }
 
-#[derive(Default)]
-pub(crate) struct LoadTurns(Lock<Option<Turn>>);
+/// The queues in which the loads of all databases wait.
+pub(crate) struct LoadTurns {
+    /// A database has one upload at a time, so it can't fill these.
+    uploads: Semaphore,
+    /// Held by the load that this node sends. A waiting one has neither a thread nor a buffer.
+    pub(super) sending: Mutex<()>,
+    /// Held on the leader by the load that gets the next turn.
+    next: Mutex<()>,
+    current: Lock<Option<Turn>>,
+    ended: Notify,
+}
+
+impl Default for LoadTurns {
+    fn default() -> Self {
+        Self {
+            uploads: Semaphore::new(UPLOADS_MAX),
+            sending: Mutex::default(),
+            next: Mutex::default(),
+            current: Lock::default(),
+            ended: Notify::new(),
+        }
+    }
+}
 
 /// A step in progress.
 pub(super) struct Step<'a> {
@@ -28,6 +53,31 @@ pub(super) struct Step<'a> {
 }
 
 impl LoadTurns {
+    pub(super) async fn admit_upload(&self) -> SemaphorePermit<'_> {
+        self.uploads
+            .acquire()
+            .await
+            .expect("the semaphore is never closed")
+    }
+
+    /// Begins the first step of a load, after the loads that have arrived earlier.
+    pub(super) async fn first_step(&self, database: DatabaseId, load: u64) -> Step<'_> {
+        let is_own =
+            (self.current.lock().as_ref()).is_some_and(|it| it.owner == owner(database, load));
+        let _next = match is_own {
+            true => None,
+            false => Some(self.next.lock().await),
+        };
+        loop {
+            let ended = self.ended.notified();
+            if let Ok(step) = self.step(database, load, false) {
+                return step;
+            }
+            // An abandoned load doesn't announce its end.
+            let _is_late = timeout(PAUSE_MAX, ended).await;
+        }
+    }
+
     /// Begins a step, unless it is another load's turn.
     pub(super) fn step(
         &self,
@@ -35,8 +85,8 @@ impl LoadTurns {
         load: u64,
         is_last: bool,
     ) -> Result<Step<'_>, WriteError> {
-        let owner = (database, (database != DatabaseId::DEFAULT).then_some(load));
-        let mut current = self.0.lock();
+        let owner = owner(database, load);
+        let mut current = self.current.lock();
         current.take_if(|turn| turn.steps == 0 && turn.last.elapsed() >= PAUSE_MAX);
         let (steps, last) = (0, Instant::now());
         let turn = current.get_or_insert(Turn { owner, steps, last });
@@ -51,6 +101,10 @@ impl LoadTurns {
     }
 }
 
+fn owner(database: DatabaseId, load: u64) -> (DatabaseId, Option<u64>) {
+    (database, (database != DatabaseId::DEFAULT).then_some(load))
+}
+
 impl Step<'_> {
     /// Ends the step, and also the turn if its load can't continue after `error`.
     pub(super) fn fail(mut self, error: &WriteError) {
@@ -63,16 +117,32 @@ impl Step<'_> {
 
 impl Drop for Step<'_> {
     fn drop(&mut self) {
-        self.turns.0.lock().take_if(|turn| {
+        self.turns.current.lock().take_if(|turn| {
             (turn.steps, turn.last) = (turn.steps - 1, Instant::now());
             self.is_last && turn.steps == 0
         });
+        self.turns.ended.notify_waiters();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_loads_begin_in_the_order_of_their_arrival() {
+        let (turns, order) = (LoadTurns::default(), Lock::new(Vec::new()));
+        let twice = async |id| {
+            for load in 0..2 {
+                drop(turns.first_step(DatabaseId(id), load).await);
+                order.lock().push(id);
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                turns.step(DatabaseId(id), load, true).unwrap();
+            }
+        };
+        tokio::join!(twice(1), twice(2), twice(3));
+        assert_eq!(*order.lock(), [1, 2, 3, 1, 2, 3]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn another_database_waits_until_a_load_has_ended_or_was_abandoned() {

@@ -41,6 +41,7 @@ impl Loads {
         &self,
         from: impl Read + Send + 'static,
     ) -> Result<Prepared, FileError> {
+        let _upload = self.replicator.turns.admit_upload().await;
         let (scratch, storage) = (self.scratch.clone(), &self.storage);
         let upload = Upload {
             file: scratch.file()?,
