@@ -237,6 +237,9 @@ pub trait Databases<M>: Send + Sync {
     /// Returns false while a fork or a load has to wait for a checkpoint, which is then due.
     fn has_room_for_copy(&self) -> bool;
 
+    /// Returns whether the unsettled machines hold more memory than they may.
+    fn is_crowded(&self) -> bool;
+
     /// Sets the size limit of each database for all later entries, with 0 for no limit.
     fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>);
 

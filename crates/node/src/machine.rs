@@ -173,6 +173,10 @@ impl Databases<Self> for Machine {
         self.replica().has_room_for_copy()
     }
 
+    fn is_crowded(&self) -> bool {
+        self.replica().sql_memory().has_too_many_writers()
+    }
+
     fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>) {
         self.replica().store().limit_tenants(bytes_max);
     }

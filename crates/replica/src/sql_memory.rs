@@ -17,6 +17,9 @@ pub const SQL_MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
 /// The lowest write limit: SQLite's page cache, a sort and a temporary table need 2 MiB each.
 pub const SQL_MEMORY_BYTES_MIN: u64 = 8 << 20;
 
+/// The limit on idle connections for a node with plenty of memory.
+const IDLE_BYTES_MAX: u64 = 128 << 20;
+
 type SmallestOfMembers = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 
 /// The memory limits of a replica's connections.
@@ -25,6 +28,9 @@ pub struct SqlMemory {
     /// The cluster setting; 0 selects the smallest limit among the members.
     configured: Arc<AtomicU64>,
     members: Arc<OnceLock<SmallestOfMembers>>,
+    /// The memory of the idle writer connections of all named databases, and this one's part of it.
+    idle_writers: Arc<AtomicU64>,
+    idle_writer: AtomicU64,
 }
 
 impl SqlMemory {
@@ -35,6 +41,8 @@ impl SqlMemory {
             pool: MemoryPool::new(bytes),
             configured: Arc::default(),
             members: Arc::default(),
+            idle_writers: Arc::default(),
+            idle_writer: AtomicU64::new(0),
         }
     }
 
@@ -44,7 +52,29 @@ impl SqlMemory {
             pool: self.pool.clone(),
             configured: self.configured.clone(),
             members: self.members.clone(),
+            idle_writers: self.idle_writers.clone(),
+            idle_writer: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the limit on the idle readers of the named databases, and again on their writers.
+    pub(crate) fn idle_bytes_max(&self) -> u64 {
+        IDLE_BYTES_MAX.min(self.pool.bytes_max() / 2)
+    }
+
+    pub(crate) fn set_idle_writer(&self, bytes: u64) {
+        // A few stay whatever their size, or a large schema would be parsed for each write.
+        let bytes = bytes.min(self.idle_bytes_max() / 4);
+        let before = self.idle_writer.swap(bytes, Ordering::Relaxed);
+        self.idle_writers
+            .fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+    }
+
+    /// Returns whether the idle writer connections of the named databases exceed their limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_too_many_writers(&self) -> bool {
+        self.idle_writers.load(Ordering::Relaxed) > self.idle_bytes_max()
     }
 
     /// Returns the pool for queries and uncommitted sessions.
@@ -77,9 +107,27 @@ impl SqlMemory {
     }
 }
 
+impl Drop for SqlMemory {
+    fn drop(&mut self) {
+        self.set_idle_writer(0);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn idle_writers_count_until_they_shrink_or_are_dropped() {
+        let root = SqlMemory::new(800);
+        let mut all = Vec::from_iter((0..5).map(|_| root.share()));
+        all.iter().for_each(|one| one.set_idle_writer(1000));
+        assert!(root.has_too_many_writers());
+        all.pop();
+        assert!(!root.has_too_many_writers());
+        all[0].set_idle_writer(1);
+        assert_eq!(root.idle_writers.load(Ordering::Relaxed), 301);
+    }
 
     #[test]
     fn write_limit_is_the_setting_or_the_smallest_member_limit() {

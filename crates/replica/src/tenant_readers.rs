@@ -7,16 +7,13 @@ use sqlrep_env::Lock;
 use sqlrep_sql::SqlSettings;
 use std::sync::Arc;
 
-/// The limit on idle connections for a node with plenty of memory.
-const IDLE_BYTES_MAX: u64 = 128 << 20;
-
 /// The idle connections of all tenants. Each has a page cache, which no other budget counts.
 #[derive(Clone)]
 pub(crate) struct IdleReaders(Arc<Lock<IdleList<Box<LocalReader>>>>);
 
 impl IdleReaders {
     pub(crate) fn new(replica: &Replica, readers: usize) -> Self {
-        let bytes_max = IDLE_BYTES_MAX.min(replica.sql_memory().pool().bytes_max() / 2);
+        let bytes_max = replica.sql_memory().idle_bytes_max();
         Self(Arc::new(Lock::new(IdleList::new(bytes_max, readers))))
     }
 }

@@ -330,6 +330,8 @@ impl Apply {
                 (self.writer, self.history) = (None, History::None);
             }
         }
+        // Only a cut may close the connection, and the leader proposes one if there are too many.
+        self.replica.keep_writer(self.writer.as_ref());
         Ok(())
     }
 

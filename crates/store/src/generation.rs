@@ -41,6 +41,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 /// contend.
 const SHARDS: u32 = 64;
 
+/// Number of shards of a small tenant. Thousands of them can be waiting for a checkpoint.
+const SHARDS_MIN: u32 = 4;
+
 /// The files and in-memory state of one database. Pins keep a generation alive after it is
 /// replaced.
 pub(crate) struct Generation {
@@ -147,7 +150,9 @@ impl Generation {
             anchor: true,
         });
         let mut history = History::starting_at(record.position.map(|at| at.index), record.checksum);
+        let mut shards = SHARDS;
         if let Home::Tenant(_) = files.home {
+            shards = (record.pages.0 / SHARDS).clamp(SHARDS_MIN, SHARDS);
             history.shorten();
         }
         let state = State {
@@ -174,7 +179,7 @@ impl Generation {
             sums_file: files.sums_file,
             memory: memory.clone(),
             sums: RwLock::new(sums),
-            shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
+            shards: (0..shards).map(|_| RwLock::default()).collect(),
             state: Mutex::new(state),
             pins: Pins::default(),
         })
@@ -201,7 +206,7 @@ impl Generation {
     }
 
     fn shard(&self, page: PageNumber) -> &RwLock<BTreeMap<PageNumber, Chain>> {
-        &self.shards[(page.get() % SHARDS) as usize]
+        &self.shards[page.get() as usize % self.shards.len()]
     }
 
     fn read_shard(&self, page: PageNumber) -> RwLockReadGuard<'_, BTreeMap<PageNumber, Chain>> {

@@ -196,6 +196,19 @@ impl PageEpoch {
         }
     }
 
+    /// Closes the connection unless there is memory to keep it, or it has unsealed work.
+    pub(crate) fn trim(&mut self) {
+        let replica = &self.lead.replica;
+        if !replica.keep_writer(self.writer.as_ref())
+            && self.transaction.is_none()
+            && (self.batched == 0 || !self.needs_set)
+        {
+            replica.store().close_version();
+            (self.writer, self.batched) = (None, 0);
+            replica.keep_writer(None);
+        }
+    }
+
     /// Returns the writer connection, opening it if necessary.
     pub(crate) fn writer(&mut self) -> Result<&mut Writer, SqlFailure> {
         Ok(match &mut self.writer {
@@ -510,6 +523,7 @@ impl Epoch for PageEpoch {
         );
         self.batched = 0;
         self.lead.replica.store().close_version();
+        self.trim();
         if !std::mem::take(&mut self.needs_set) {
             return None;
         }
@@ -538,6 +552,7 @@ impl Epoch for PageEpoch {
 impl Drop for PageEpoch {
     fn drop(&mut self) {
         self.writer = None;
+        self.lead.replica.keep_writer(None);
         lock(&self.state).end_epoch();
     }
 }

@@ -182,5 +182,6 @@ impl Interactive for PageEpoch {
         if let Err(failure) = self.roll_back_transaction(transaction) {
             self.fail(failure.into());
         }
+        self.trim();
     }
 }

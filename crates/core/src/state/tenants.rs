@@ -86,6 +86,7 @@ impl<M: StateMachine> Unsettled<M> {
         match self.machines.len() {
             _ if !self.has_changed => CutNeed::None,
             count if executor.exceeds(Capacity::UnsettledDatabases, count + 1) => CutNeed::Now,
+            1.. if default.databases().is_some_and(|it| it.is_crowded()) => CutNeed::Now,
             _ => CutNeed::Soon,
         }
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use sqlrep_changes::Item;
 use sqlrep_core::{DatabaseId, EntryId};
 use sqlrep_env::UnixMillis;
+use sqlrep_sql::Writer;
 use sqlrep_store::{Finish, Image, Metadata, PageCount, PageNumber, PinKind, Store, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +23,17 @@ impl Replica {
             sql_memory: self.sql_memory.share(),
             settings: self.settings.clone(),
             ..Self::new(store, self.env.clone(), self.policy)
+        }
+    }
+
+    /// Records the writer connection that stays open between entries. Returns false if it exceeds
+    /// the limit of the named databases. The default database's is part of every memory budget.
+    #[doc(hidden)]
+    pub fn keep_writer(&self, writer: Option<&Writer>) -> bool {
+        self.root.is_none() || {
+            self.sql_memory
+                .set_idle_writer(writer.map_or(0, Writer::memory_bytes));
+            !self.sql_memory.has_too_many_writers()
         }
     }
 

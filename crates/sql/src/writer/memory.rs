@@ -23,6 +23,13 @@ impl Writer {
         self.state.memory_bytes_max = bytes_max;
         self.state.apply_memory_limit(&self.connection);
     }
+
+    /// Returns the memory that SQLite holds for this connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.connection.meter().held().try_into().unwrap_or(0)
+    }
 }
 
 impl WriterState {
