@@ -2,15 +2,40 @@
 
 use super::handle::Node;
 use crate::directory::leave;
+use crate::machine::Machine;
 use crate::{LastNode, NodeError};
 use futures_util::future::BoxFuture;
 use sqlrep_backup::BackupError;
-use sqlrep_core::{LogStore, MemberError, NodeId, StateMachine, Transport};
+use sqlrep_core::{
+    CheckpointStep, EntryId, LogStore, MachineError, MemberError, NodeId, StateMachine, Transport,
+};
 use sqlrep_env::Actor;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// Time after which a stopping node leaves its checkpoint to the next start. Thousands of changed
+/// databases can take minutes on a slow disk, and service managers don't wait that long.
+const CHECKPOINT_MAX: Duration = Duration::from_secs(20);
+
+fn last_checkpoint(
+    machine: &Machine,
+    durable: EntryId,
+    time_max: Duration,
+) -> Result<(), MachineError> {
+    let clock = &machine.replica().env().clock;
+    let began = clock.now();
+    while let CheckpointStep::More { .. } = machine.checkpoint_step(durable, true)? {
+        if clock.now().since(began) >= time_max {
+            tracing::warn!(
+                "the checkpoint at shutdown takes too long; the next start continues it"
+            );
+            break;
+        }
+    }
+    Ok(())
+}
 
 impl Node {
     /// Rolls back open sessions, transfers leadership and stops Raft. From then on, other nodes
@@ -99,6 +124,13 @@ impl Node {
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}
         self.service.extras.feed.close().await;
+        // With one database, memory and the spill file bound the checkpoint.
+        let has_named = !self.machine.replica().store().tenant_states().is_empty();
+        let time_max = if has_named {
+            CHECKPOINT_MAX
+        } else {
+            Duration::MAX
+        };
         let (machine, log) = (self.machine.clone(), self.log.clone());
         let (sender, receiver) = oneshot::channel();
         let last = Actor::start(&*self.env.executor, "stop", 1, ());
@@ -106,7 +138,7 @@ impl Node {
             // Never checkpoint a quarantined state (safety rule 16: repair below Raft).
             if trusted
                 && let Some(durable) = log.durable()
-                && let Err(error) = machine.checkpoint(durable, true)
+                && let Err(error) = last_checkpoint(&machine, durable, time_max)
             {
                 tracing::warn!(
                     %error,
