@@ -42,6 +42,7 @@ mod memory_sink;
 pub mod messages;
 mod mode;
 mod offer;
+mod page_sender;
 mod policy;
 mod reader;
 mod reader_settings;

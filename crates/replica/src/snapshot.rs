@@ -12,17 +12,16 @@
 
 use crate::chunk::{self, Chunk, Header, Run};
 use crate::local_pages::LocalPages;
-use crate::offer::Offered;
+use crate::page_sender::PageSender;
 use crate::tenant_transfer::{TenantReceiver, TenantSender};
 use crate::{ReplicaError, entry_end, position, split_mode_metadata, table};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use sqlrep_core::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
-use sqlrep_env::{Executor, UnixMillis};
+use sqlrep_env::{Executor, Lock, UnixMillis};
 use sqlrep_store::{
-    InstallEnd, Installer, Metadata, PageCount, PageNumber, PageSize, Pin, PinKind, Store, Table,
-    TableChunks, TenantPins,
+    InstallEnd, Installer, Metadata, Pin, PinKind, Store, Table, TableChunks, TenantPins,
 };
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The sending side of a snapshot transfer, which reads from a pinned applied state.
 pub struct Source {
@@ -35,41 +34,12 @@ struct Pages {
     pin: Pin,
     store: Arc<Store>,
     /// The unsent pieces of the key table. The mutex exists only to make the source `Sync`.
-    table: Mutex<TableChunks>,
+    table: Lock<TableChunks>,
     /// The remainder of the last piece, which did not fit in its chunk.
     left: Bytes,
-    /// The next page to send, or `None` until the header has been sent.
-    next: Option<u32>,
-    /// Pages that the receiver has offered.
-    offered: Offered,
-    /// Whether the receiver will send more offers.
-    more: bool,
-    /// Number of pages omitted so far.
-    omitted: u64,
+    is_header_sent: bool,
+    default: PageSender,
     tenants: TenantSender,
-}
-
-/// Returns the pages of the chunk that starts at `first`, in a database of `count` pages.
-pub(crate) fn pages_of_chunk(
-    first: u32,
-    count: PageCount,
-    size: PageSize,
-) -> impl Iterator<Item = PageNumber> {
-    let pages = (first..=count.0).filter_map(PageNumber::new);
-    let sent = pages.filter(move |page| *page != size.lock_page());
-    sent.take(chunk::pages_max(size))
-}
-
-/// Returns the chunk that contains `pages`.
-pub(crate) fn images(pin: &Pin, pages: &[PageNumber]) -> Result<Bytes, ReplicaError> {
-    let mut out = chunk::begin_pages();
-    let mut image = vec![0; pin.page_size().bytes() as usize];
-    for page in pages {
-        pin.read(*page, 0, &mut image)?;
-        out.put_u32_le(page.get());
-        out.put_slice(&image);
-    }
-    Ok(chunk::seal(out))
 }
 
 impl Source {
@@ -79,15 +49,13 @@ impl Source {
         Self {
             end,
             pages: Some(Pages {
-                table: Mutex::new(pin.end().side.table.chunks()),
+                table: Lock::new(pin.end().side.table.chunks()),
                 left: Bytes::new(),
                 tenants: TenantSender::new(tenants, store.page_size()),
+                default: PageSender::new(pin.end().pages, store.page_size()),
                 pin,
                 store,
-                next: None,
-                offered: Offered::default(),
-                more: false,
-                omitted: 0,
+                is_header_sent: false,
             }),
         }
     }
@@ -125,14 +93,15 @@ impl SnapshotSource for Source {
     }
 
     fn spared_pages(&self) -> u64 {
-        self.pages.as_ref().map_or(0, |pages| pages.omitted)
+        self.pages.as_ref().map_or(0, |pages| {
+            pages.default.omitted() + pages.tenants.omitted_pages()
+        })
     }
 }
 
 impl Pages {
     fn next_chunk(&mut self) -> Result<Option<Bytes>, ReplicaError> {
-        let Some(first) = self.next else {
-            self.next = Some(1);
+        if !std::mem::replace(&mut self.is_header_sent, true) {
             let end = self.pin.end();
             return Ok(Some(chunk::encode_header(&Header {
                 page_size: self.store.page_size(),
@@ -141,105 +110,41 @@ impl Pages {
                 table_bytes: table_bytes(&end.side.table),
                 mode: end.side.mode.clone(),
             })));
-        };
+        }
         if let Some(part) = self.table_part() {
             return Ok(Some(chunk::encode_table(&part)));
         }
-        let pages: Vec<PageNumber> = self.pages_from(first).collect();
-        let Some(last) = pages.last() else {
-            return self.tenants.next_chunk();
-        };
-        let omitted = self.find_omitted(&pages)?;
-        let chunk = if omitted.contains(&true) {
-            self.runs(pages.iter().copied().zip(omitted))?
-        } else {
-            images(&self.pin, &pages)?
-        };
-        self.next = Some(last.get() + 1);
-        Ok(Some(chunk))
-    }
-
-    /// Returns, for each of `pages`, whether the receiver offered a page with the same hash.
-    fn find_omitted(&self, pages: &[PageNumber]) -> Result<Vec<bool>, ReplicaError> {
-        let is_omitted = |page: &PageNumber| {
-            let Some(offered) = self.offered.hash(*page) else {
-                return Ok(false);
-            };
-            Ok(offered == self.pin.hash(*page)?)
-        };
-        pages.iter().map(is_omitted).collect()
-    }
-
-    fn runs(
-        &mut self,
-        pages: impl Iterator<Item = (PageNumber, bool)>,
-    ) -> Result<Bytes, ReplicaError> {
-        let (mut out, mut image) = (chunk::begin_runs(), self.blank());
-        for run in chunk::runs(pages) {
-            chunk::put_run(&mut out, &run);
-            for page in run.sent() {
-                self.pin.read(page, 0, &mut image)?;
-                out.put_slice(&image);
-            }
-            self.omitted += run.local().count() as u64;
+        match self.default.is_done() {
+            true => self.tenants.next_chunk(),
+            false => self.default.next_chunk(&self.pin).map(Some),
         }
-        Ok(chunk::seal(out))
-    }
-
-    fn blank(&self) -> Vec<u8> {
-        vec![0; self.store.page_size().bytes() as usize]
     }
 
     fn offered(&mut self, offer: &[u8]) -> Result<(), ReplicaError> {
-        let offer = self.tenants.take_offer(offer)?;
-        self.more = !offer.is_empty();
-        if self.more {
-            let more = Offered::decode(offer);
-            let next = self.next.unwrap_or(1);
-            let taken = more.and_then(|more| self.offered.extend(more, next));
-            taken.map_err(|what| damaged(format!("invalid page offer: {what}")))?;
-        }
-        Ok(())
+        let own = self.tenants.take_offer(offer)?;
+        own.map_or(Ok(()), |offer| self.default.take_offer(offer))
     }
 
     fn awaits_offer(&self) -> bool {
-        let Some(first) = self.next.filter(|_| self.more) else {
-            return false;
-        };
-        let last = self.pages_from(first).last();
-        last.is_some_and(|last| last.get() >= self.offered.end())
-    }
-
-    /// Returns the pages of the chunk that starts at `first`. The result does not depend on offers.
-    fn pages_from(&self, first: u32) -> impl Iterator<Item = PageNumber> + use<> {
-        pages_of_chunk(first, self.pin.end().pages, self.store.page_size())
+        self.is_header_sent && (self.default.awaits_offer() || self.tenants.awaits_offer())
     }
 
     /// Skips the first `chunks` chunks without reading their pages, and discards earlier offers.
     fn seek(&mut self, chunks: u64) {
-        (self.offered, self.more) = (Offered::default(), false);
-        self.table = Mutex::new(self.pin.end().side.table.chunks());
-        (self.left, self.next) = (Bytes::new(), None);
+        self.table = Lock::new(self.pin.end().side.table.chunks());
+        (self.left, self.is_header_sent) = (Bytes::new(), chunks > 0);
+        self.default.restart(self.pin.end().pages, false);
         self.tenants.rewind();
-        for _ in 0..chunks {
-            let Some(first) = self.next else {
-                self.next = Some(1);
-                continue;
-            };
-            if self.table_part().is_none() {
-                match self.pages_from(first).last() {
-                    Some(last) => self.next = Some(last.get() + 1),
-                    None => self.tenants.skip(),
-                }
+        for _ in 1..chunks {
+            if self.table_part().is_none() && !self.default.skip() {
+                self.tenants.skip();
             }
         }
     }
-}
 
-impl Pages {
     /// Returns the next part of the key table, or `None` at its end.
     fn table_part(&mut self) -> Option<Bytes> {
-        let table = self.table.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.get_mut();
         while self.left.is_empty() {
             self.left = table.next()?;
         }
@@ -265,7 +170,7 @@ pub struct Sink {
     tenants: TenantReceiver,
     /// `None` until pages are first offered or inherited, and again after completion. The mutex
     /// exists only to make the sink `Sync`.
-    local_pages: Mutex<Option<LocalPages>>,
+    local_pages: Lock<Option<LocalPages>>,
 }
 
 /// The state of a sink. Pages are accepted only after the header and the whole key table, and
@@ -287,7 +192,7 @@ impl Sink {
             executor,
             state: Receiving::Nothing,
             tenants: TenantReceiver::default(),
-            local_pages: Mutex::default(),
+            local_pages: Lock::default(),
         }
     }
 
@@ -430,8 +335,13 @@ impl Sink {
     }
 
     fn take_run(&mut self, run: Run, images: &[u8]) -> Result<(), ReplicaError> {
-        let installer = active_installer(&mut self.state)?;
-        let mut local_pages = local_pages(&mut self.local_pages).as_mut();
+        let (installer, mut local_pages) = match &mut self.tenants.current {
+            Some(tenant) => (tenant, self.tenants.local_pages.get_mut().as_mut()),
+            None => (
+                active_installer(&mut self.state)?,
+                self.local_pages.get_mut().as_mut(),
+            ),
+        };
         for page in run.local() {
             let image = local_pages
                 .as_mut()
@@ -453,8 +363,7 @@ impl Sink {
             Receiving::Pages(installer) => Some(installer),
             Receiving::Nothing | Receiving::Table(..) | Receiving::Complete(_) => None,
         };
-        let local_pages = self.local_pages.into_inner();
-        let local_pages = local_pages.unwrap_or_else(PoisonError::into_inner);
+        let local_pages = self.local_pages.lock().take();
         let inherited = local_pages.and_then(LocalPages::into_partial);
         received
             .into_iter()
@@ -486,12 +395,6 @@ fn active_installer(state: &mut Receiving) -> Result<&mut Installer, ReplicaErro
     }
 }
 
-fn local_pages(local_pages: &mut Mutex<Option<LocalPages>>) -> &mut Option<LocalPages> {
-    local_pages
-        .get_mut()
-        .unwrap_or_else(PoisonError::into_inner)
-}
-
 pub(crate) fn damaged(what: impl Into<String>) -> ReplicaError {
     ReplicaError::Snapshot { what: what.into() }
 }
@@ -510,13 +413,10 @@ impl SnapshotSink for Sink {
     }
 
     fn verify(&mut self) -> Result<(), MachineError> {
-        if let Some(local_pages) = local_pages(&mut self.local_pages) {
+        if let Some(local_pages) = self.local_pages.get_mut() {
             local_pages.restart();
         }
-        self.tenants.has_offered = false;
-        if let Some(tenant) = &mut self.tenants.current {
-            tenant.verify().map_err(ReplicaError::from)?;
-        }
+        self.tenants.resume()?;
         match &mut self.state {
             Receiving::Pages(installer) => Ok(installer.verify().map_err(ReplicaError::from)?),
             // Nothing has been written to disk yet.
@@ -527,21 +427,24 @@ impl SnapshotSink for Sink {
 
     fn offer(&mut self) -> Option<Bytes> {
         let next = self.next_page()?;
-        if local_pages(&mut self.local_pages).is_none() {
-            *local_pages(&mut self.local_pages) = Some(self.open_local_pages(None));
+        if self.tenants.has_begun() {
+            return self.tenants.offer_current(&self.store);
         }
-        let pages = local_pages(&mut self.local_pages).as_mut()?.offer(next)?;
+        if self.local_pages.get_mut().is_none() {
+            *self.local_pages.get_mut() = Some(self.open_local_pages(None));
+        }
+        let pages = self.local_pages.get_mut().as_mut()?.offer(next)?;
         Some(self.tenants.offer(&self.store, pages))
     }
 
     fn inherit(&mut self, abandoned: Self) {
         if let Some(partial) = abandoned.into_longest_partial() {
-            *local_pages(&mut self.local_pages) = Some(self.open_local_pages(Some(partial)));
+            *self.local_pages.get_mut() = Some(self.open_local_pages(Some(partial)));
         }
     }
 
     fn complete(&mut self) -> Result<(), MachineError> {
-        *local_pages(&mut self.local_pages) = None;
+        *self.local_pages.get_mut() = None;
         match std::mem::replace(&mut self.state, Receiving::Nothing) {
             Receiving::Pages(mut installer) => {
                 self.tenants.complete(&mut installer)?;

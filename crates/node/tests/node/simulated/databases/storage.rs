@@ -206,7 +206,51 @@ fn a_database_whose_only_file_is_missing_can_be_deleted() {
     });
 }
 
+fn a_snapshot_has_only_the_changed_pages_however_often_it_resumes() {
+    simulated(async || {
+        let mut world = World::new(4);
+        world.log_retention_entries = 1;
+        let nodes = start(&mut world, &["changed", "grown", "shrunk"]).await;
+        // The first needs more than one offer.
+        for name in ["changed", "changed", "changed", "shrunk"] {
+            fill(&nodes[0], name, 70).await;
+        }
+        assert_eq!(sum(&nodes, "shrunk").await, 70);
+        let [from, to] = lag(&world, &nodes, async |from| {
+            write(
+                from,
+                "changed",
+                "UPDATE t SET x = 0 WHERE rowid IN (1, 210)",
+            )
+            .await;
+            fill(from, "grown", 4).await;
+            write(from, "shrunk", "DELETE FROM t WHERE rowid > 4").await;
+            write(from, "shrunk", "VACUUM").await;
+        })
+        .await;
+        let sent = || metric(from, "snapshot_sent_bytes_total");
+        world.network.set_latency(Duration::from_millis(20));
+        for _ in 0..3 {
+            let before = sent();
+            world.network.heal();
+            wait_until("more is sent", || sent() > before).await;
+            sleep(Duration::from_millis(30)).await;
+            world.network.isolate(to.id());
+            // Only a link that has lost a frame is reset.
+            sleep(Duration::from_millis(100)).await;
+        }
+        world.network.heal();
+        for (name, expected) in [("changed", 208), ("grown", 4), ("shrunk", 4)] {
+            assert_eq!(sum(&nodes, name).await, expected);
+        }
+        assert!(metric(from, "snapshot_resumes_total") >= 2.0);
+        assert!(sent() < 2e6, "{}", sent());
+        assert_equal(&nodes).await;
+    });
+}
+
 test_in_both_modes!(
+    a_snapshot_has_only_the_changed_pages_however_often_it_resumes,
     a_cluster_with_one_database_proposes_no_cut,
     a_database_whose_only_file_is_missing_can_be_deleted,
     busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing,
