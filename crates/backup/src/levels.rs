@@ -7,6 +7,7 @@ use crate::monitor::verify;
 use crate::plan::listed_header;
 use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer;
+use futures_util::future::try_join_all;
 use sqlrep_ltx::Txid;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,6 +16,9 @@ use std::time::Duration;
 
 /// Maximum number of files in one merge. Each input buffers a few chunks in memory.
 const FILES_MAX: usize = 64;
+
+/// Maximum number of files of one backup that are deleted at once.
+const DELETIONS_MAX: usize = 8;
 
 /// Delay before a snapshot is examined again that is old by its listed time, but not by its header.
 const DOUBTFUL_AGE_DELAY_MS: i64 = 3_600_000;
@@ -62,28 +66,70 @@ pub fn is_due(every: Duration, last_ms: i64, now_ms: i64) -> bool {
 ///
 /// Fails if a file is damaged or missing, or if a request to the destination fails.
 pub async fn compact(store: &Arc<dyn Store>, level: Level) -> Result<usize, BackupError> {
-    let own = store.list(level).await?;
+    let files = unmerged(Listing::Live(&**store), level).await?;
+    Ok(merge_all(store, level, files).await?.0)
+}
+
+/// Where maintenance gets the files of a level from.
+#[derive(Clone, Copy)]
+pub(crate) enum Listing<'a> {
+    /// A request for each level that is needed.
+    Live(&'a dyn Store),
+    /// An earlier listing of all levels.
+    Known(&'a [StoredFile]),
+}
+
+impl Listing<'_> {
+    async fn list(self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
+        match self {
+            Self::Live(store) => store.list(level).await,
+            Self::Known(files) => Ok(files
+                .iter()
+                .filter(|file| file.id.level == level)
+                .copied()
+                .collect()),
+        }
+    }
+}
+
+/// Returns the files that a compaction into `level` has to merge.
+pub(crate) async fn unmerged(
+    listing: Listing<'_>,
+    level: Level,
+) -> Result<Vec<StoredFile>, BackupError> {
+    let own = listing.list(level).await?;
     let last = own.iter().map(|file| file.id.max).max().unwrap_or_default();
-    let mut files = store.list(Level(level.0 - 1)).await?;
+    let mut files = listing.list(Level(level.0 - 1)).await?;
     files.retain(|file| file.id.max > last);
     // Skip an initial copy of the whole database if a snapshot already contains it, so that it
     // isn't copied into every level.
     files.sort_unstable_by_key(|file| file.id.max);
     if let Some(first) = files.first().filter(|first| first.id.min == Txid(1)) {
-        let snapshots = store.list(Level::SNAPSHOTS).await?;
+        let snapshots = listing.list(Level::SNAPSHOTS).await?;
         if snapshots.iter().any(|file| file.id.max == first.id.max) {
             files.remove(0);
         }
     }
-    let mut files = remove_contained(files);
-    let mut merged = 0;
+    Ok(remove_contained(files))
+}
+
+/// Merges `files` into `level`. Returns the number of files merged, and the new files.
+pub(crate) async fn merge_all(
+    store: &Arc<dyn Store>,
+    level: Level,
+    mut files: Vec<StoredFile>,
+) -> Result<(usize, Vec<FileId>), BackupError> {
+    let (mut merged, mut added) = (0, Vec::new());
     while merged < files.len() {
         // Never merge across a gap: the files after it continue from a newer snapshot.
         let mut runs = files[merged..].chunk_by(|one, next| next.id.min <= one.id.max.next());
         let run = runs.next().unwrap_or_default();
         let batch = run[..run.len().min(FILES_MAX)].to_vec();
         match merge(store, level, batch.clone()).await {
-            Ok(()) => merged += batch.len(),
+            Ok(file) => {
+                merged += batch.len();
+                added.extend(file);
+            }
             Err(error @ BackupError::Damaged { .. }) => {
                 let damaged = find_superseded_damage(store, &batch).await?.ok_or(error)?;
                 files.retain(|file| file.id != damaged);
@@ -91,7 +137,7 @@ pub async fn compact(store: &Arc<dyn Store>, level: Level) -> Result<usize, Back
             Err(error) => return Err(error),
         }
     }
-    Ok(merged)
+    Ok((merged, added))
 }
 
 /// Finds a damaged file among `files` that a snapshot has made unnecessary. Compaction skips such
@@ -114,7 +160,7 @@ async fn find_superseded_damage(
 /// Removes each file whose transaction range is contained in that of another file. The result is
 /// sorted by both first and last transaction. Ranges can overlap when two nodes of a cluster have
 /// uploaded files.
-fn remove_contained(mut files: Vec<StoredFile>) -> Vec<StoredFile> {
+pub(crate) fn remove_contained(mut files: Vec<StoredFile>) -> Vec<StoredFile> {
     files.sort_unstable_by_key(|file| (file.id.max, Reverse(file.id.min)));
     let mut first = Txid(u64::MAX);
     let mut kept: Vec<StoredFile> = files.into_iter().rev().collect();
@@ -131,9 +177,9 @@ async fn merge(
     store: &Arc<dyn Store>,
     level: Level,
     files: Vec<StoredFile>,
-) -> Result<(), BackupError> {
+) -> Result<Option<FileId>, BackupError> {
     let (Some(first), Some(newest)) = (files.first(), files.last()) else {
-        return Ok(());
+        return Ok(None);
     };
     let id = FileId {
         level,
@@ -146,7 +192,7 @@ async fn merge(
     // If the file already exists, it contains the same transactions.
     writer::put(&**store, id, unix_ms, false, merge)
         .await
-        .map(drop)
+        .map(|_| Some(id))
 }
 
 /// Deletes the files that no restore inside the retention window needs, and returns their number.
@@ -171,29 +217,37 @@ pub(crate) async fn delete_expired(
     levels: &Levels,
     now_ms: i64,
 ) -> Result<Expiry, BackupError> {
+    delete_expired_of(store, Listing::Live(store), &[], levels, now_ms).await
+}
+
+/// Like [`delete_expired`]. `added` has the level 1 files that `listing` lacks.
+pub(crate) async fn delete_expired_of(
+    store: &dyn Store,
+    listing: Listing<'_>,
+    added: &[FileId],
+    levels: &Levels,
+    now_ms: i64,
+) -> Result<Expiry, BackupError> {
     if !levels.delete {
         let (files, next_ms) = (BTreeSet::new(), i64::MAX);
         return Ok(Expiry { files, next_ms });
     }
-    let snapshots = store.list(Level::SNAPSHOTS).await?;
+    let snapshots = listing.list(Level::SNAPSHOTS).await?;
     let expired = expired_snapshots(store, &snapshots, levels.keep, now_ms).await?;
-    let (merged, changes) = (
-        store.list(Level(1)).await?,
-        store.list(Level::CHANGES).await?,
-    );
+    let mut merged = added.to_vec();
+    merged.extend(listing.list(Level(1)).await?.iter().map(|file| file.id));
+    let changes = listing.list(Level::CHANGES).await?;
     let mut old = old_changes(&changes, merged, &snapshots, levels, now_ms);
     if let Some(last) = expired.last() {
         old.extend(expired.iter().map(|file| file.id));
         // A restore in progress may still read the files that follow the last expired snapshot.
         for level in (1..Level::SNAPSHOTS.0).map(Level) {
-            let files = store.list(level).await?;
+            let files = listing.list(level).await?;
             let before = files.iter().filter(|file| file.id.max < last.id.max);
             old.extend(before.map(|file| file.id));
         }
     }
-    for file in &old {
-        store.delete(*file).await?;
-    }
+    delete_files(store, &old).await?;
     let next_ms = match expired {
         [] => next_expiry(&changes, &snapshots, levels, now_ms),
         // The new base may make more level 0 files unnecessary.
@@ -201,6 +255,17 @@ pub(crate) async fn delete_expired(
     };
     let files = old.into_iter().collect();
     Ok(Expiry { files, next_ms })
+}
+
+/// Deletes files, one level after the other.
+pub(crate) async fn delete_files(store: &dyn Store, files: &[FileId]) -> Result<(), BackupError> {
+    let levels = Vec::from_iter(files.chunk_by(|one, next| one.level == next.level));
+    for level in levels {
+        for batch in level.chunks(DELETIONS_MAX) {
+            try_join_all(batch.iter().map(|file| store.delete(*file))).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the next time at which a snapshot leaves the retention window, or all level 0 files but
@@ -260,19 +325,19 @@ async fn expired_snapshots<'a>(
 /// regardless of its age, because the next writer continues from it.
 fn old_changes(
     changes: &[StoredFile],
-    mut merged: Vec<StoredFile>,
+    mut merged: Vec<FileId>,
     snapshots: &[StoredFile],
     levels: &Levels,
     now_ms: i64,
 ) -> Vec<FileId> {
-    merged.sort_unstable_by_key(|file| file.id.max);
+    merged.sort_unstable_by_key(|file| file.max);
     // No restore inside the retention window needs a file from before this snapshot.
     let base = snapshots.first();
     let base = base.filter(|base| is_older(base.unix_ms, levels.keep, now_ms));
     let is_replaced = |file: &&StoredFile| {
         let max = file.id.max;
-        let next = merged.partition_point(|merged| merged.id.max < max);
-        merged.get(next).is_some_and(|next| next.id.min <= max)
+        let next = merged.partition_point(|merged| merged.max < max);
+        merged.get(next).is_some_and(|next| next.min <= max)
             || !merged.is_empty() && snapshots.iter().any(|snapshot| snapshot.id.max == max)
             || base.is_some_and(|base| max < base.id.max)
     };
@@ -286,7 +351,7 @@ fn old_changes(
     let (old, remaining) = changes.split_at(last.map_or(0, |last| last + 1));
     // A transaction inside a merged range is restored from all earlier files of that range.
     let needed = remaining.first().and_then(|first| {
-        let mut ranges = merged.iter().map(|file| file.id.min..file.id.max);
+        let mut ranges = merged.iter().map(|file| file.min..file.max);
         ranges.find(|range| range.contains(&first.id.max))
     });
     let is_needed = |max| needed.as_ref().is_some_and(|range| range.contains(&max));

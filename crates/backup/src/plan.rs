@@ -69,6 +69,9 @@ impl Plan {
 ///
 /// Fails if a request to the destination fails.
 pub async fn list_files(store: &dyn Store) -> Result<Vec<StoredFile>, BackupError> {
+    if let Some(files) = store.list_all().await? {
+        return Ok(files);
+    }
     let lists = Level::all().map(|level| store.list(level));
     let lists = futures_util::future::try_join_all(lists).await?;
     Ok(lists.concat())

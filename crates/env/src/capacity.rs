@@ -28,8 +28,7 @@ impl Capacity {
     pub const fn standard(self) -> usize {
         match self {
             Self::OpenDatabases | Self::UnsettledDatabases | Self::IdleWriters => 128,
-            Self::WriterThreads | Self::Uploads => 16,
-            Self::MaintenanceJobs => 4,
+            Self::WriterThreads | Self::Uploads | Self::MaintenanceJobs => 16,
         }
     }
 }

@@ -11,12 +11,14 @@
 //!
 //! Invariant: the manifest names a transaction only after its file is stored.
 
+mod buffers;
 mod manifest;
 mod manifest_file;
 mod manifest_writer;
 mod requirement;
 mod upkeep;
 
+pub use buffers::Buffers;
 pub use manifest::{Listed, Manifest, Upload, digest};
 pub(crate) use manifest_file::is_manifest;
 pub use manifest_writer::ManifestWriter;

@@ -1,16 +1,25 @@
 //! The maintenance of one further database's backup. Unlike a [`Compactor`](crate::Compactor), it
 //! keeps no state and has no timer: each visit says when the next one is needed, if ever.
+//!
+//! Requests are billed, so a visit lists the backup once. A listing takes a request for every
+//! thousand files, so a backup with many files is visited less often. That costs no restore point.
 
+use super::Buffers;
 use crate::compactor::{is_outdated, is_snapshot_overdue};
 use crate::error::BackupError;
-use crate::levels::{Levels, compact, delete_expired};
+use crate::levels::{
+    Levels, Listing, delete_expired_of, delete_files, is_due, merge_all, unmerged,
+};
 use crate::monitor::{Damage, Monitor};
 use crate::plan::{Plan, list_files, listed_header};
-use crate::store::{Level, Store, StoredFile};
+use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer::Writer;
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Number of files from which a backup is visited only at the interval of level 2.
+const MANY_FILES: usize = 100;
 
 /// Work for which the database itself has to be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +41,8 @@ pub struct Upkeep {
     pub newest: Txid,
     /// The time of the next visit if nothing is uploaded, in milliseconds since 1970.
     pub next_ms: Option<i64>,
+    /// The time before which new uploads don't justify another visit.
+    pub rest_until_ms: Option<i64>,
 }
 
 impl Levels {
@@ -57,6 +68,7 @@ fn next_multiple(every: Duration, now_ms: i64) -> i64 {
 pub async fn maintain(
     store: &Arc<dyn Store>,
     levels: &Levels,
+    buffers: &Buffers,
     stored: Txid,
     now_ms: i64,
 ) -> Result<Upkeep, BackupError> {
@@ -72,24 +84,17 @@ pub async fn maintain(
             need: Need::Repair(damage.to_string()),
             newest,
             next_ms: Some(levels.next_visit_ms(now_ms)),
+            rest_until_ms: None,
         });
     }
-    let (mut next_ms, mut source) = (i64::MAX, reach(Level::CHANGES));
-    for (level, every) in (1..).map(Level).zip(&levels.merge) {
-        let is_behind = source > reach(level);
-        if is_behind && last(level).is_none_or(|last| is_outdated(last, *every, now_ms)) {
-            compact(store, level).await?;
-            continue;
-        }
-        if is_behind {
-            next_ms = next_ms.min(next_multiple(*every, now_ms));
-        }
-        source = reach(level);
-    }
+    let (added, mut next_ms) = compact(store, &files, levels, buffers, now_ms).await?;
     if newest > reach(Level::SNAPSHOTS) {
         next_ms = next_ms.min(next_multiple(levels.snapshot, now_ms));
     }
-    next_ms = next_ms.min(delete_expired(&**store, levels, now_ms).await?.next_ms);
+    let expiry =
+        delete_expired_of(&**store, Listing::Known(&files), &added, levels, now_ms).await?;
+    next_ms = next_ms.min(expiry.next_ms);
+    let rest = levels.merge.get(1).filter(|_| files.len() >= MANY_FILES);
     Ok(Upkeep {
         need: match is_snapshot_overdue(last(Level::SNAPSHOTS), newest, levels, now_ms) {
             true => Need::Snapshot,
@@ -97,7 +102,49 @@ pub async fn maintain(
         },
         newest,
         next_ms: (next_ms < i64::MAX).then_some(next_ms),
+        rest_until_ms: rest.map(|every| next_multiple(*every.min(&levels.snapshot), now_ms)),
     })
+}
+
+/// Merges the listed `files` into the levels that are due. Returns the new level 1 files, and the
+/// time at which there is more to merge.
+async fn compact(
+    store: &Arc<dyn Store>,
+    files: &[StoredFile],
+    levels: &Levels,
+    buffers: &Buffers,
+    now_ms: i64,
+) -> Result<(Vec<FileId>, i64), BackupError> {
+    let (mut added, mut next_ms) = (Vec::<FileId>::new(), i64::MAX);
+    for (level, every) in (1..).map(Level).zip(&levels.merge) {
+        // Level 1 has the restore points. Above it, the copy of a single file would serve nothing.
+        let is_first = level == Level(1);
+        let needed = if is_first { 1 } else { 2 };
+        let mut waiting = unmerged(Listing::Known(files), level).await?;
+        let last = files
+            .iter()
+            .filter(|file| file.id.level == level)
+            .max_by_key(|file| file.id.max);
+        if waiting.len() >= needed && last.is_none_or(|last| is_outdated(last, *every, now_ms)) {
+            let groups =
+                Vec::from_iter(waiting.chunk_by(|one, next| {
+                    !(is_first && is_due(*every, one.unix_ms, next.unix_ms))
+                }));
+            for group in groups {
+                let _memory = buffers
+                    .reserve(group.iter().map(|file| file.bytes).sum())
+                    .await;
+                added.extend(merge_all(store, level, group.to_vec()).await?.1);
+            }
+            waiting.clear();
+        }
+        let unlisted = added.iter().filter(|file| file.level.0 + 1 == level.0);
+        if waiting.len() + unlisted.count() >= needed {
+            next_ms = next_ms.min(next_multiple(*every, now_ms));
+        }
+    }
+    added.retain(|file| file.level == Level(1));
+    Ok((added, next_ms))
 }
 
 /// Checks that a backup has a base and no gap, and reaches the transaction `stored`. Also verifies
@@ -174,8 +221,6 @@ pub async fn resume(store: Arc<dyn Store>) -> Result<Writer, BackupError> {
 ///
 /// Fails if a request to the destination fails.
 pub async fn delete_all(store: &dyn Store) -> Result<(), BackupError> {
-    for file in list_files(store).await? {
-        store.delete(file.id).await?;
-    }
-    Ok(())
+    let files = Vec::from_iter(list_files(store).await?.iter().map(|file| file.id));
+    delete_files(store, &files).await
 }

@@ -202,6 +202,7 @@ impl Cloud {
             names,
             time,
             storage_class,
+            is_nested: false,
         })
     }
 

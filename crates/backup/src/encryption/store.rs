@@ -120,6 +120,14 @@ impl Store for EncryptedStore {
         Ok(files)
     }
 
+    async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
+        let files = self.inner.list_all().await?;
+        if let Some(files) = &files {
+            *self.sizes() = files.iter().map(|file| (file.id, file.bytes)).collect();
+        }
+        Ok(files)
+    }
+
     async fn list_below(&self, path: &str) -> Result<Option<Listings>, BackupError> {
         self.inner.list_below(path).await
     }

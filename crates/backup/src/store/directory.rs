@@ -101,6 +101,15 @@ impl Store for DirectoryStore {
         .await
     }
 
+    async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
+        // Concurrent listings would each take a thread.
+        let mut files = Vec::new();
+        for level in Level::all() {
+            files.extend(self.list(level).await?);
+        }
+        Ok(Some(files))
+    }
+
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
         self.blocking(move |this| {
             let path = this.path(file);

@@ -105,6 +105,13 @@ impl Store for EitherLayout {
         }
     }
 
+    async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
+        match self.is_other.get() {
+            Some(_) => self.current().list_all().await,
+            None => Ok(None),
+        }
+    }
+
     async fn list_below(&self, path: &str) -> Result<Option<Listings>, BackupError> {
         self.current().list_below(path).await
     }

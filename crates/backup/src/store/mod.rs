@@ -218,8 +218,16 @@ pub trait Store: fmt::Debug + Send + Sync {
         None
     }
 
+    /// Lists the files of all levels, in the order of their IDs. Returns `None` if that is no
+    /// cheaper than listing each level. A wrapper must forward this method.
+    #[doc(hidden)]
+    async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
+        Ok(None)
+    }
+
     /// Lists the files of all backups directly below `path`, by the names of their directories.
-    /// Returns `None` if that is no cheaper than listing each. A wrapper must forward this method.
+    /// A file may be omitted if another has all its transactions. Returns `None` if that is no
+    /// cheaper than listing each. A wrapper must forward this method.
     #[doc(hidden)]
     async fn list_below(&self, _path: &str) -> Result<Option<Listings>, BackupError> {
         Ok(None)

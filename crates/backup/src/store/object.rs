@@ -5,6 +5,7 @@ use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_pref
 use super::{Content, FileId, KeyLayout, Level, Listings, NamedFiles, Store, StoredFile};
 use crate::destination::Secret;
 use crate::error::{BackupError, settings};
+use crate::levels::remove_contained;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -35,6 +36,8 @@ pub(crate) struct ObjectStorage {
     pub(crate) time: &'static str,
     /// The storage class of backup files. The lease and the markers keep the default class.
     pub(crate) storage_class: Option<String>,
+    /// Whether this is below a destination. The top of one can have any number of other objects.
+    pub(crate) is_nested: bool,
 }
 
 /// Prints only the name, because the client's own `Debug` output might contain credentials.
@@ -85,6 +88,15 @@ impl ObjectStorage {
             Err(error) if error.to_string().contains("400 Bad Request") => Ok(Some(Vec::new())),
             Err(error) => Err(self.store_error(error)),
         }
+    }
+
+    /// Interprets an object whose key is `relative` to the top of its backup.
+    fn file_at(&self, relative: &str, object: &ObjectMeta) -> Option<StoredFile> {
+        let directory = relative.rsplit_once('/')?.0;
+        stored_file(
+            Level::all().find(|level| self.names.directory(*level) == directory)?,
+            object,
+        )
     }
 
     fn put_options(&self, mode: PutMode) -> PutOptions {
@@ -138,6 +150,7 @@ impl Store for ObjectStorage {
             name: join(&self.name),
             path: join(&self.path),
             spelling: join(&self.spelling),
+            is_nested: true,
             ..self.clone()
         }))
     }
@@ -154,14 +167,31 @@ impl Store for ObjectStorage {
         Ok(files)
     }
 
+    async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
+        if !self.is_nested {
+            return Ok(None);
+        }
+        let top = self.path(&self.path)?;
+        let objects = self
+            .bucket
+            .list(&top)
+            .await
+            .map_err(|error| self.store_error(error))?;
+        let parse = |object: &ObjectMeta| {
+            let key = object.location.as_ref().strip_prefix(top.as_ref())?;
+            self.file_at(key.strip_prefix('/')?, object)
+        };
+        let mut files = Vec::from_iter(objects.iter().filter_map(parse));
+        files.sort_unstable_by_key(|file| file.id);
+        Ok(Some(files))
+    }
+
     async fn list_below(&self, path: &str) -> Result<Option<Listings>, BackupError> {
         let top = self.path(&self.key(path))?;
         let parse = |object: ObjectMeta| {
             let key = object.location.as_ref().strip_prefix(top.as_ref())?;
             let (name, rest) = key.strip_prefix('/')?.split_once('/')?;
-            let directory = rest.rsplit_once('/')?.0;
-            let level = Level::all().find(|level| self.names.directory(*level) == directory)?;
-            Some((name.to_owned(), stored_file(level, &object)?))
+            Some((name.to_owned(), self.file_at(rest, &object)?))
         };
         let (mut objects, mut all) = (self.bucket.store.list(Some(&top)), Listings::new());
         while let Some(object) = objects
@@ -170,6 +200,11 @@ impl Store for ObjectStorage {
             .map_err(|it| self.store_error(it))?
         {
             if let Some((name, file)) = parse(object) {
+                // Keys ascend, so a new name ends a backup. All files together could be millions.
+                if let Some(mut last) = all.last_entry().filter(|last| *last.key() < name) {
+                    *last.get_mut() = remove_contained(std::mem::take(last.get_mut()));
+                    last.get_mut().shrink_to_fit();
+                }
                 all.entry(name).or_default().push(file);
             }
         }

@@ -4,7 +4,7 @@
 use super::changes::Changes;
 use super::history::{Ancestry, History, State};
 use roaring::RoaringBitmap;
-use sqlrep_backup::databases::digest;
+use sqlrep_backup::databases::{Buffers, digest};
 use sqlrep_backup::{BackupError, Stamp};
 use sqlrep_core::{Catalog, DatabaseId, DatabaseRow};
 use sqlrep_store::{EntryEnd, PageNumber, PinKind, Store, TenantObserver, TenantState};
@@ -151,6 +151,11 @@ impl TenantTracker {
         catalog.live().map(share).fold(0, |all, one| all ^ one)
     }
 
+    /// Creates a budget for files in flight, which follows the memory for changed pages.
+    pub(super) fn new_buffers(&self) -> Arc<Buffers> {
+        Arc::new(Buffers::new(self.store.version_bytes_max()))
+    }
+
     /// Opens and pins a database. The entry `applied` must have been applied before this call.
     pub(super) fn view(&self, id: DatabaseId, applied: u64) -> Result<TenantView, BackupError> {
         let store = self
@@ -179,6 +184,15 @@ pub(super) struct TenantView {
     state: State,
     /// The last entry that concerned the database.
     last_entry: u64,
+}
+
+impl TenantView {
+    /// Returns the size of the pages that a file needs to follow the entry `from`.
+    pub(super) fn bytes_since(&self, from: Option<u64>) -> u64 {
+        let (state, changed) = self.since(from);
+        let pages = changed.map_or(state.pages().into(), |pages| pages.len());
+        pages * u64::from(state.pin.page_size().bytes())
+    }
 }
 
 impl History for TenantView {

@@ -21,6 +21,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+/// Maximum number of blocking threads. Each of 16 uploads, 16 jobs and a few other tasks can block
+/// two of them while it waits for a third, so a much lower limit would cause a deadlock.
+const THREADS_MAX: usize = 112;
+
 /// Extra time that a follower allows for the response to a status request.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -48,7 +52,12 @@ impl BackupThread {
         }
         let worker = Actor::start(&*manager.env.executor.clone(), "backup", 1, ());
         let queued = worker.send(move |()| {
-            let result = match Builder::new_current_thread().enable_all().build() {
+            let mut runtime = Builder::new_current_thread();
+            let result = match runtime
+                .max_blocking_threads(THREADS_MAX)
+                .enable_all()
+                .build()
+            {
                 Ok(runtime) => runtime.block_on(manager.run_until(stopped)),
                 Err(error) => {
                     let what = format!("failed to start the backup runtime: {error}");

@@ -3,7 +3,7 @@
 use super::*;
 use crate::faulty_store::{Call, Fault, faulty};
 use bytes::Bytes;
-use sqlrep_backup::databases::{Need, maintain, resume};
+use sqlrep_backup::databases::{Buffers, Need, maintain, resume};
 use sqlrep_backup::{
     BackupKey, Compactor, Config, Content, Follower, FullBackup, Monitor, Provenance,
     decrypt_if_encrypted, generate_age_key,
@@ -230,7 +230,9 @@ async fn a_further_database_gets_a_new_snapshot_when_its_old_key_is_gone() {
     backup.change(5, &[(1, 9)]).await;
     backup.use_key(&new).await;
     let (levels, newest) = (Levels::default(), backup.writer.newest());
-    let visit = maintain(&backup.store, &levels, newest, 0).await.unwrap();
+    let visit = maintain(&backup.store, &levels, &Buffers::new(0), newest, 0)
+        .await
+        .unwrap();
     assert!(matches!(visit.need, Need::Repair(_)), "{visit:?}");
 
     // A restore doesn't need the last changes, but a writer can't continue from them.

@@ -8,13 +8,13 @@ use super::upload::TenantBackup;
 use crate::backup::manager::BackupManager;
 use crate::backup::verify::verify;
 use sqlrep_backup::databases::{
-    Listed, Need, Upkeep, Upload, database_store, delete_all, maintain,
+    Buffers, Listed, Need, Upkeep, Upload, database_store, delete_all, maintain,
 };
 use sqlrep_backup::{BackupError, VerifyError};
 use sqlrep_core::{ClusterId, DatabaseId};
 use sqlrep_env::Capacity;
 use sqlrep_service::{Task, TaskOutcome};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -42,6 +42,9 @@ pub(super) struct Jobs {
     cluster: ClusterId,
     pub(super) running: JoinSet<Finished>,
     busy: BTreeSet<DatabaseId>,
+    /// The [end of the rest](Upkeep::rest_until_ms) of each database that has one.
+    resting: BTreeMap<DatabaseId, i64>,
+    buffers: Arc<Buffers>,
     census: Census,
     /// The number of the last period in which a verification was considered.
     verified: i64,
@@ -51,7 +54,9 @@ impl Jobs {
     pub(super) fn new(manager: Arc<BackupManager>, cluster: ClusterId) -> Self {
         Self {
             verified: manager.now_ms() / VERIFY_EVERY_MS,
+            buffers: manager.tenants.new_buffers(),
             manager,
+            resting: BTreeMap::new(),
             cluster,
             running: JoinSet::new(),
             busy: BTreeSet::new(),
@@ -62,26 +67,33 @@ impl Jobs {
     /// Starts the jobs that are due.
     pub(super) fn start(&mut self, rows: &mut Rows) {
         self.census.poll(&self.manager, rows);
-        let (now_ms, executor) = (self.manager.now_ms(), &self.manager.env.executor);
-        let due = rows
-            .writer
-            .due(now_ms)
-            .filter(|row| !self.busy.contains(&row.id))
-            .zip(self.busy.len() + 1..)
-            .take_while(|(_, jobs)| !executor.exceeds(Capacity::MaintenanceJobs, *jobs));
-        for row in due.map(|(row, _)| row.clone()).collect::<Vec<_>>() {
+        let now_ms = self.manager.now_ms();
+        while let Some(row) = self.next_due(rows, now_ms) {
             let levels = &self.manager.backup.levels;
             let keep_ms = i64::try_from(levels.keep.as_millis()).unwrap_or(i64::MAX);
             match row.purged_ms.map(|purged| purged.saturating_add(keep_ms)) {
                 Some(_) if !levels.delete => rows.schedule(row.id, None),
                 Some(expiry_ms) if expiry_ms > now_ms => rows.schedule(row.id, Some(expiry_ms)),
                 Some(_) => self.spawn(&row, delete),
-                None => self.spawn(&row, visit),
+                None => match self.resting.get(&row.id).filter(|until| **until > now_ms) {
+                    Some(until) => rows.schedule(row.id, Some(*until)),
+                    None => self.spawn(&row, visit),
+                },
             }
         }
         if let Some(row) = self.next_to_verify(rows, now_ms / VERIFY_EVERY_MS) {
             self.spawn(row, verify_twice);
         }
+    }
+
+    fn next_due(&self, rows: &Rows, now_ms: i64) -> Option<Listed> {
+        let row = rows
+            .writer
+            .due(now_ms)
+            .find(|row| !self.busy.contains(&row.id))?;
+        let is_full =
+            (self.manager.env.executor).exceeds(Capacity::MaintenanceJobs, self.busy.len() + 1);
+        (!is_full).then(|| row.clone())
     }
 
     /// The turn follows from the clock, so a new leader continues the rotation.
@@ -104,10 +116,12 @@ impl Jobs {
         let (id, cluster) = (row.id, self.cluster);
         let job = job(TenantBackup {
             manager: self.manager.clone(),
+            buffers: self.buffers.clone(),
             cluster,
             id,
             listed: row.upload,
         });
+        self.resting.remove(&id);
         self.busy.insert(id);
         self.running.spawn(async move { (id, job.await) });
     }
@@ -142,6 +156,8 @@ impl Jobs {
             }
             Ok(Done::Verified(damage)) => damage.map_or(Need::Nothing, Need::Repair),
             Ok(Done::Visited(upkeep, snapshot)) => {
+                self.resting
+                    .extend(upkeep.rest_until_ms.map(|until| (id, until)));
                 let txid = listed.map(|upload| upload.txid).unwrap_or_default();
                 let is_purged = rows.get(id).is_some_and(|row| row.purged_ms.is_some());
                 let has_grown = txid > upkeep.newest || snapshot.is_some() || is_purged;
@@ -176,7 +192,14 @@ async fn visit(backup: TenantBackup) -> Result<Done, BackupError> {
     let manager = &backup.manager;
     let store = database_store(&*manager.backup.store, backup.id)?;
     let stored = backup.listed.map(|upload| upload.txid).unwrap_or_default();
-    let mut upkeep = maintain(&store, &manager.backup.levels, stored, manager.now_ms()).await?;
+    let mut upkeep = maintain(
+        &store,
+        &manager.backup.levels,
+        &backup.buffers,
+        stored,
+        manager.now_ms(),
+    )
+    .await?;
     let snapshot = match upkeep.need {
         Need::Snapshot => backup.snapshot().await?,
         _ => None,

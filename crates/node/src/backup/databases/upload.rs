@@ -6,7 +6,7 @@ use crate::backup::chain::BackupChain;
 use crate::backup::history::History;
 use crate::backup::manager::BackupManager;
 use crate::backup::tenant_tracker::TenantView;
-use sqlrep_backup::databases::{Upload, database_store, find_damage, resume};
+use sqlrep_backup::databases::{Buffers, Upload, database_store, find_damage, resume};
 use sqlrep_backup::{BackupError, Damage, Provenance, Stamp, Txid, Writer, losses};
 use sqlrep_core::{ClusterId, DatabaseId, ReadLevel};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ pub(super) enum Raft {
 /// The backup of one further database.
 pub(super) struct TenantBackup {
     pub(super) manager: Arc<BackupManager>,
+    pub(super) buffers: Arc<Buffers>,
     pub(super) cluster: ClusterId,
     pub(super) id: DatabaseId,
     /// The newest file according to the manifest.
@@ -130,6 +131,10 @@ impl TenantBackup {
             confirm_leadership(member, ReadLevel::Strong).await?;
             view = self.view()?;
         }
+        let _memory = self
+            .buffers
+            .reserve(view.bytes_since(chain.index().map(|it| it.0)))
+            .await;
         chain.upload_changes(&view, self.manager.now_ms()).await?;
         Ok(chain.last_upload())
     }
@@ -160,6 +165,9 @@ impl TenantBackup {
     /// Stores a periodic snapshot, while uploads continue. Returns `None` if the snapshot would
     /// have to start a new chain, which only an upload may do.
     pub(super) async fn snapshot(&self) -> Result<Option<Upload>, BackupError> {
+        // The database isn't pinned during the wait.
+        let bytes = self.view()?.bytes_since(None);
+        let _memory = self.buffers.reserve(bytes).await;
         let view = self.view()?;
         let (mut chain, state) = (self.chain(self.listed_writer()?, &view), view.newest());
         if chain.index().is_none() {

@@ -9,7 +9,7 @@ use crate::backup::authority::confirm_leadership;
 use crate::backup::manager::BackupManager;
 use crate::backup::status::Progress;
 use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::databases::{ManifestWriter, Upload};
+use sqlrep_backup::databases::{Buffers, ManifestWriter, Upload};
 use sqlrep_backup::{BackupError, Compactor, Txid};
 use sqlrep_core::{ClusterId, DatabaseId, LogIndex, ReadLevel};
 use sqlrep_env::{Backoff, Capacity};
@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Maximum time for which the manifest waits for uploads in progress.
 const ROUND_MAX: Duration = Duration::from_secs(1);
@@ -47,6 +47,9 @@ pub(super) struct Uploader {
     rows: Rows,
     backlog: Backlog,
     uploads: JoinSet<Uploaded>,
+    /// The memory of the uploads, which never wait for that of the jobs.
+    buffers: Arc<Buffers>,
+    jobs: Jobs,
     /// The last entry whose changes are all in the backlog or stored.
     collected: u64,
     /// Number of uploads that have failed since the last success.
@@ -70,6 +73,8 @@ impl Uploader {
         let manager = Arc::new(manager.clone());
         let mut uploader = Self {
             rows: Rows::new(manager.clone(), writer, cluster),
+            buffers: manager.tenants.new_buffers(),
+            jobs: Jobs::new(manager.clone(), cluster),
             manager,
             cluster,
             raft,
@@ -158,7 +163,6 @@ impl Uploader {
     }
 
     pub(super) async fn run(&mut self, further: &Further) -> Result<Infallible, BackupError> {
-        let mut jobs = Jobs::new(self.manager.clone(), self.cluster);
         let mut compactor = self
             .manager
             .compactor(self.rows.writer.destination().clone());
@@ -174,16 +178,16 @@ impl Uploader {
             }
             self.upload_until(Instant::now() + ROUND_MAX).await?;
             further.report(self.store_manifest().await?);
-            while let Some(done) = jobs.running.try_join_next() {
-                jobs.finish(
+            while let Some(done) = self.jobs.running.try_join_next() {
+                self.jobs.finish(
                     done.map_err(task_failed)?,
                     &mut self.rows,
                     &mut self.backlog,
                 );
             }
-            jobs.start(&mut self.rows);
+            self.jobs.start(&mut self.rows);
             self.maintain_manifest(&mut compactor, further).await?;
-            wakeup = self.wait(&mut jobs, began).await?;
+            wakeup = self.wait(began).await?;
         }
     }
 
@@ -244,18 +248,27 @@ impl Uploader {
             if started.is_empty() || Instant::now() >= deadline {
                 return Ok(());
             }
-            let Ok(Some(done)) = timeout_at(deadline, self.uploads.join_next()).await else {
-                return Ok(());
-            };
-            let done = done.map_err(task_failed)?;
-            started.remove(&done.0);
-            self.record(done);
+            tokio::select! {
+                biased;
+                Some(done) = self.uploads.join_next() => {
+                    let done = done.map_err(task_failed)?;
+                    started.remove(&done.0);
+                    self.record(done);
+                }
+                () = sleep_until(deadline) => return Ok(()),
+                // A busy cluster spends most of its time here.
+                Some(done) = self.jobs.running.join_next() => {
+                    self.jobs.finish(done.map_err(task_failed)?, &mut self.rows, &mut self.backlog);
+                    self.jobs.start(&mut self.rows);
+                }
+            }
         }
     }
 
     fn spawn(&mut self, id: DatabaseId, care: Care) {
         let backup = TenantBackup {
             manager: self.manager.clone(),
+            buffers: self.buffers.clone(),
             cluster: self.cluster,
             id,
             listed: self.rows.get(id).and_then(|row| row.upload),
@@ -327,7 +340,7 @@ impl Uploader {
     }
 
     /// Waits until there is work. `began` is the time of the last collection.
-    async fn wait(&mut self, jobs: &mut Jobs, began: Instant) -> Result<Wakeup, BackupError> {
+    async fn wait(&mut self, began: Instant) -> Result<Wakeup, BackupError> {
         let (manager, collected) = (self.manager.clone(), Some(self.collected));
         let changed = async {
             let due = began + manager.backup.interval.max(POLL_MIN);
@@ -351,8 +364,8 @@ impl Uploader {
             biased;
             () = manager.shared.wait_for_urgent_databases() => return Ok(Wakeup::Collect),
             () = changed => return Ok(Wakeup::Collect),
-            Some(done) = jobs.running.join_next() => {
-                jobs.finish(done.map_err(task_failed)?, &mut self.rows, &mut self.backlog);
+            Some(done) = self.jobs.running.join_next() => {
+                self.jobs.finish(done.map_err(task_failed)?, &mut self.rows, &mut self.backlog);
             }
             Some(done) = self.uploads.join_next() => self.record(done.map_err(task_failed)?),
             () = std::future::ready(()), if can_start => {}

@@ -10,6 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// Number of files for which a listing of all levels is billed. With S3's 1,000, a test would need
+/// days of writes to fill as many pages as it does here in two hours.
+const LISTING_PAGE: usize = 30;
+
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
     /// The files with their times, by the path of their backup and their ID.
@@ -17,6 +21,8 @@ pub(crate) struct Contents {
     pub(crate) notes: BTreeMap<String, Option<Bytes>>,
     /// Number of listings and uploads.
     pub(crate) billed: u32,
+    /// The same, by the path of the backup.
+    pub(crate) billed_at: BTreeMap<String, u32>,
     /// Uploads below this path fail.
     pub(crate) failing: Option<String>,
     /// If not 0, every upload with a multiple of this number is stored, but reported as failed.
@@ -39,7 +45,24 @@ impl MemoryStore {
     fn bill(&self) -> MutexGuard<'_, Contents> {
         let mut contents = self.contents();
         contents.billed += 1;
+        *contents.billed_at.entry(self.path.clone()).or_default() += 1;
         contents
+    }
+
+    async fn files(&self) -> Vec<StoredFile> {
+        let list_time = self.contents().list_time;
+        if !list_time.is_zero() {
+            sleep(list_time).await;
+        }
+        let contents = self.bill();
+        let files = contents.files.iter();
+        let files = files.filter(|((path, _), _)| *path == self.path);
+        let files = files.map(|((_, id), (unix_ms, bytes))| StoredFile {
+            id: *id,
+            bytes: bytes.len() as u64,
+            unix_ms: *unix_ms,
+        });
+        files.collect()
     }
 
     fn error(&self, why: &str) -> BackupError {
@@ -66,19 +89,21 @@ impl Store for MemoryStore {
     }
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
-        let list_time = self.contents().list_time;
-        if !list_time.is_zero() {
-            sleep(list_time).await;
+        let mut files = self.files().await;
+        files.retain(|file| file.id.level == level);
+        Ok(files)
+    }
+
+    async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
+        if self.path.is_empty() {
+            return Ok(None);
         }
-        let contents = self.bill();
-        let files = contents.files.iter();
-        let files = files.filter(|((path, id), _)| *path == self.path && id.level == level);
-        let files = files.map(|((_, id), (unix_ms, bytes))| StoredFile {
-            id: *id,
-            bytes: bytes.len() as u64,
-            unix_ms: *unix_ms,
-        });
-        Ok(files.collect())
+        let files = self.files().await;
+        files
+            .chunks(LISTING_PAGE)
+            .skip(1)
+            .for_each(|_| drop(self.bill()));
+        Ok(Some(files))
     }
 
     async fn list_below(

@@ -110,6 +110,32 @@ fn count(store: &MemoryStore, path: &str, level: Level) -> usize {
         .count()
 }
 
+#[test]
+fn a_write_each_minute_costs_at_most_five_requests_and_stays_a_restore_point() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let nodes = start(&mut world, &["a"]).await;
+        let path = path_of(&nodes[0], "a").await;
+        let mut costs = Vec::new();
+        for _ in 0..6 {
+            for _ in 0..20 {
+                sleep(Duration::from_secs(60)).await;
+                insert(&nodes[0], "a", 1).await;
+            }
+            costs.extend(store.contents().billed_at.remove(&path));
+        }
+        // In between, the test's short pages overstate the cost of a backup with few files.
+        assert!(costs[0] <= 100 && costs[5] <= 100, "{costs:?}");
+        sleep(Duration::from_secs(700)).await;
+        assert_eq!(
+            [0, 1].map(|level| count(&store, &path, Level(level))),
+            [1, 120]
+        );
+        assert_eq!(sums(&store).await, named([("a", 120)]));
+    });
+}
+
 fn every_leader_continues_the_backups_with_only_the_changes() {
     simulated(async || {
         let (mut world, store) = world_with_backup(3);
