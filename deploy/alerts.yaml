@@ -87,6 +87,11 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} has an unreplicated database by a mount; see /status"
+      - alert: SqlrepDatabaseNearLimit
+        expr: sqlrep_problem{kind="database_near_limit"} == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} has a nearly full database; see /status"
       - alert: SqlrepMirrorFails
         expr: sqlrep_problem{kind="mirror_failing"} == 1
         for: 5m

@@ -8,7 +8,7 @@ use crate::replicas::{parse_time, plain_table};
 use crate::terminal::{self, escape_control};
 use crate::units::Size;
 use crate::waiting;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -32,6 +32,27 @@ struct Named {
     node: NodeAddress,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Order {
+    /// The default database, the others by name, and then the deleted ones
+    Name,
+    /// The largest first
+    Size,
+    /// The closest to its size limit first
+    Usage,
+}
+
+impl Order {
+    fn weight(self, row: &Value) -> f64 {
+        let bytes = row["storage_bytes_used"].as_f64().unwrap_or(0.0);
+        match (self, row["max_db_size"].as_f64()) {
+            (Self::Size, _) => bytes,
+            (Self::Usage, Some(limit)) if row["deleted"].is_null() => bytes / limit,
+            _ => 0.0,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
     /// List the databases, including the deleted ones that can still be brought back
@@ -39,6 +60,10 @@ enum Action {
         /// Print JSON. Default: one line for each database
         #[arg(long)]
         json: bool,
+
+        /// Order of the list. Default: name
+        #[arg(long, default_value = "name", hide_default_value = true)]
+        sort: Order,
 
         #[command(flatten)]
         node: NodeAddress,
@@ -162,8 +187,8 @@ pub(crate) fn run(arguments: &DbArguments) -> Exit {
 fn run_action(action: &Action) -> Result<Exit, Exit> {
     let bytes = |size: &Option<Size>| size.map(|size| size.0);
     let change = match action {
-        Action::List { json, node } => {
-            return Ok(terminal::print_result(list(&node.client()?, *json)));
+        Action::List { json, sort, node } => {
+            return Ok(terminal::print_result(list(&node.client()?, *sort, *json)));
         }
         Action::Import { directory } => return Ok(crate::mount::import_directory(directory)),
         Action::Create { database, max_size } => {
@@ -233,8 +258,11 @@ fn send(client: &Client, method: &str, path: &str, body: &Value) -> Result<Value
     body.ok_or_else(|| ClientError::Malformed("expected JSON".to_owned()))
 }
 
-fn list(client: &Client, as_json: bool) -> Result<String, ClientError> {
-    let all = send(client, "GET", PATH, &Value::Null)?["databases"].take();
+fn list(client: &Client, order: Order, as_json: bool) -> Result<String, ClientError> {
+    let mut all = send(client, "GET", PATH, &Value::Null)?["databases"].take();
+    if let Value::Array(rows) = &mut all {
+        rows.sort_by(|one, other| order.weight(other).total_cmp(&order.weight(one)));
+    }
     if as_json {
         return Ok(format!("{all:#}\n"));
     }

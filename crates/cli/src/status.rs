@@ -163,9 +163,28 @@ pub(crate) fn text_at(value: &Value, pointer: &str) -> String {
     }
 }
 
+/// Returns what follows the size of the default database, if there are others.
+#[allow(
+    clippy::cast_possible_truncation,
+    reason = "the metrics are whole numbers"
+)]
+fn all_databases(metrics: &Value, units: Units) -> Option<String> {
+    let number = |name: &str| Some(metrics[name].as_f64()? as u64);
+    let (live, deleted) = (number("databases")?, number("databases_deleted")?);
+    let size = units.size(number("databases_bytes")?);
+    match (live, deleted) {
+        (1, 0) => None,
+        (_, 0) => Some(format!(" in default, {size} in all {live} databases")),
+        _ => Some(format!(
+            " in default, {size} in {live} live and {deleted} deleted databases"
+        )),
+    }
+}
+
 fn node_lines(status: &Value, units: Units) -> String {
     let bytes = status["store"]["sqlite3"]["db_size"].as_u64();
     let one = |pointer| text_at(status, pointer);
+    let all = all_databases(&status["sqlrep"]["metrics"], units).unwrap_or_default();
     let lines = [
         ("node", one("/store/node_id")),
         ("release", one("/sqlrep/version")),
@@ -191,7 +210,7 @@ fn node_lines(status: &Value, units: Units) -> String {
         (
             "database",
             format!(
-                "{}, SQLite {}",
+                "{}{all}, SQLite {}",
                 bytes.map_or("- bytes".to_owned(), |bytes| units.size(bytes)),
                 one("/store/sqlite3/version")
             ),

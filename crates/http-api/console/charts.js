@@ -46,10 +46,7 @@ const CHARTS = [
   {
     title: "Database and log size",
     unit: "MB",
-    value: (now) =>
-      ((now.get("database_pages") ?? 0) * (now.get("database_page_bytes") ?? 0) +
-        (now.get("raft_log_bytes") ?? 0)) /
-      1e6,
+    value: (now) => ((now.get("databases_bytes") ?? 0) + (now.get("raft_log_bytes") ?? 0)) / 1e6,
   },
 ];
 

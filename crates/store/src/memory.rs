@@ -47,7 +47,7 @@ impl Memory {
         generation
     }
 
-    fn users(&self) -> Vec<Arc<Generation>> {
+    pub(crate) fn users(&self) -> Vec<Arc<Generation>> {
         let users = lock(&self.users);
         users.values().filter_map(Weak::upgrade).collect()
     }

@@ -52,6 +52,12 @@ impl Catalog {
         self.deleted.iter().map(|(_, id)| &self.rows[id])
     }
 
+    /// Returns the numbers of live and of deleted databases.
+    #[must_use]
+    pub fn counts(&self) -> (usize, usize) {
+        (self.live.size(), self.deleted.size())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

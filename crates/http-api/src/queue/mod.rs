@@ -279,8 +279,8 @@ impl Writer {
 
     /// Returns a log index that is lower than the index of any future attempt.
     fn known_index(&self) -> LogIndex {
-        let applied = self.admin.status().log.applied;
-        applied.map_or(self.committed, |entry| entry.index.max(self.committed))
+        let applied = self.admin.applied_index();
+        applied.map_or(self.committed, |index| index.max(self.committed))
     }
 
     /// Logs and counts failures, which a client without `wait` never sees.

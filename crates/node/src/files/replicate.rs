@@ -14,7 +14,6 @@ use sqlrep_env::{Actor, Env};
 use sqlrep_replica::{DatabaseChunks, ReplicaError};
 use sqlrep_service::FileError;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -109,14 +108,12 @@ pub(super) fn step_result(response: Result<PeerResponse, PeerError>, is_last: bo
     }
 }
 
-/// Sends database files through the log, and tracks the current file's progress in pages.
+/// Sends database files through the log.
 pub(crate) struct Replicator {
     peers: Peers,
     settings: SharedSettings,
     env: Env,
     pub(super) turns: Arc<LoadTurns>,
-    pages: AtomicU64,
-    replicated: AtomicU64,
 }
 
 impl Replicator {
@@ -131,23 +128,20 @@ impl Replicator {
             settings,
             env,
             turns,
-            pages: AtomicU64::new(0),
-            replicated: AtomicU64::new(0),
         }
     }
 
     /// Returns the metric values by name.
     pub(crate) fn metrics(&self) -> [(&'static str, u64); 2] {
+        let (pages, replicated) = *self.turns.progress.lock();
         [
-            ("load_pages", &self.pages),
-            ("load_replicated_pages", &self.replicated),
+            ("load_pages", pages.into()),
+            ("load_replicated_pages", replicated.into()),
         ]
-        .map(|(name, value)| (name, value.load(Ordering::Relaxed)))
     }
 
     fn set_progress(&self, pages: u32, replicated: u32) {
-        self.pages.store(pages.into(), Ordering::Relaxed);
-        self.replicated.store(replicated.into(), Ordering::Relaxed);
+        *self.turns.progress.lock() = (pages, replicated);
     }
 
     /// Performs a step on this node, which must be the leader.

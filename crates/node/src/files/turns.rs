@@ -28,6 +28,8 @@ pub(crate) struct LoadTurns {
     uploads: Semaphore,
     /// Held by the load that this node sends. A waiting one has neither a thread nor a buffer.
     pub(super) sending: Mutex<()>,
+    /// The pages of that load, and how many of them have been replicated.
+    pub(super) progress: Lock<(u32, u32)>,
     /// Held on the leader by the load that gets the next turn.
     next: Mutex<()>,
     current: Lock<Option<Turn>>,
@@ -39,6 +41,7 @@ impl Default for LoadTurns {
         Self {
             uploads: Semaphore::new(UPLOADS_MAX),
             sending: Mutex::default(),
+            progress: Lock::default(),
             next: Mutex::default(),
             current: Lock::default(),
             ended: Notify::new(),

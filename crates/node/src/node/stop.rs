@@ -125,7 +125,7 @@ impl Node {
         while self.tasks.join_next().await.is_some() {}
         self.service.extras.feed.close().await;
         // With one database, memory and the spill file bound the checkpoint.
-        let has_named = !self.machine.replica().store().tenant_states().is_empty();
+        let has_named = self.machine.replica().store().tenant_pages() > 0;
         let time_max = if has_named {
             CHECKPOINT_MAX
         } else {

@@ -10,8 +10,9 @@ use sqlrep_core::{
 };
 use sqlrep_service::catalog::{
     Allowance, Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, Imported, NamedDatabase,
-    NewDatabase, check_name, reservation,
+    NewDatabase, check_name, is_reservation, reservation,
 };
+use sqlrep_service::monitor::{Problem, ProblemKind};
 use std::io::Read;
 use std::sync::Arc;
 
@@ -66,6 +67,31 @@ impl NodeService {
             bytes_max,
         };
         self.tenants.change(change).await.map(drop)
+    }
+
+    /// Returns the problem for the databases that have almost reached their size limits.
+    pub(super) fn near_limit(&self) -> Option<Problem> {
+        let catalog = self.watch().borrow().clone();
+        let page_bytes = u64::from(self.database.storage.store().page_size().bytes());
+        let limited = catalog
+            .live()
+            .filter(|row| row.bytes_max > 0 && !is_reservation(row));
+        let mut near = limited.filter(|row| {
+            let left = row
+                .bytes_max
+                .saturating_sub(self.info.machine.summary(row.binding.id).bytes);
+            left < page_bytes || left <= row.bytes_max / 10
+        });
+        let which = match (&near.next()?.name, near.count()) {
+            (name, 0) => format!("the database {name:?} is at or near its size limit"),
+            (name, more) => {
+                format!("the databases {name:?} and {more} more are at or near their size limits")
+            }
+        };
+        Some(ProblemKind::DatabaseNearLimit.with(format!(
+            "{which}; see `sqlrep db list --sort usage`, and raise a limit with `sqlrep db limit`, \
+             or delete rows and run VACUUM"
+        )))
     }
 
     fn describe_row(&self, row: &DatabaseRow) -> DatabaseInfo {

@@ -173,6 +173,9 @@ impl Monitor for NodeService {
         let separate = is_separate.then(|| ProblemKind::BackupNotShared.with(NOT_SHARED));
         let mut others = self.problems.of(self, &raft);
         others.extend(self.extras.mounts.unreplicated.problems());
+        if raft.leader == Some(raft.node) {
+            others.extend(self.near_limit());
+        }
         claimed.into_iter().chain(others).chain(separate).collect()
     }
 

@@ -286,12 +286,23 @@ fn database_metrics(
     let (replica, readers) = (&database.storage.replica, &database.queries.readers);
     let (store, due) = (replica.store().stats(), replica.store().checkpoint_due());
     let (checkpoints, sessions) = (replica.checkpoints(), database.router.registry.counts());
+    let (named, deleted) = database.member.catalog().borrow().counts();
+    let pages = replica.store().tenant_pages() + u64::from(store.pages);
     let values = [
+        ("databases", size(named + 1)),
+        ("databases_deleted", size(deleted)),
+        (
+            "databases_bytes",
+            number(pages * u64::from(replica.store().page_size().bytes())),
+        ),
         ("readers_waiting_requests", size(readers.queued())),
         ("readers_busy", size(readers.busy())),
         ("store_version_bytes", number(store.version_bytes)),
         ("store_spill_bytes", number(store.spill_bytes)),
-        ("store_pins", size(store.pins)),
+        (
+            "store_pins",
+            size(store.pins + replica.store().tenant_pins()),
+        ),
         ("store_pages", number(u64::from(store.pages))),
         ("checkpoint_due_bytes", number(due.image_bytes)),
         ("checkpoint_due_entries", number(due.entries)),

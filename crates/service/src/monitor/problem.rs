@@ -48,6 +48,7 @@ kinds! {
     ExtensionsDiffer = "extensions_differ",
     MountLost = "mount_lost",
     UnreplicatedFile = "unreplicated_file",
+    DatabaseNearLimit = "database_near_limit",
     MirrorFailing = "mirror_failing",
     QueuedWriteFailed = "queued_write_failed",
     BackupFailing = "backup_failing",

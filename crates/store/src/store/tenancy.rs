@@ -143,6 +143,23 @@ impl Store {
         self.shared.tenants.state().states()
     }
 
+    /// Returns the number of pages in all tenants.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tenant_pages(&self) -> u64 {
+        self.shared.tenants.state().pages
+    }
+
+    /// Returns the number of pins on all tenants.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tenant_pins(&self) -> usize {
+        let open = self.shared.memory.users().into_iter();
+        open.filter(|it| it.tenant().is_some())
+            .map(|it| it.pins.count())
+            .sum()
+    }
+
     /// Like [`checksum_at`](Self::checksum_at), for all databases together. Without tenants, both
     /// are equal.
     #[doc(hidden)]

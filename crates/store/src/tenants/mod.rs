@@ -107,6 +107,10 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    fn pages(&self) -> u64 {
+        self.state.pages.0.into()
+    }
+
     fn committed(generation: &Generation) -> Self {
         let files = generation.tenant().expect("the generation is a tenant's");
         Self {
@@ -132,6 +136,8 @@ pub(crate) struct State {
     committed: Rows,
     anchored: Rows,
     durable: Rows,
+    /// Number of pages in `committed`.
+    pub(crate) pages: u64,
     /// The tenants that have changed since the anchor. `None` marks a removed tenant.
     changed: BTreeMap<DatabaseId, Option<Arc<Generation>>>,
     /// The changed tenants whose committed state isn't marked as an anchor.
@@ -217,6 +223,7 @@ impl State {
     pub(crate) fn at(rows: Rows) -> Self {
         let digest = (rows.iter()).fold(0, |all, (id, row)| all ^ row.state.digest(*id));
         Self {
+            pages: rows.values().map(Row::pages).sum(),
             committed: rows.clone(),
             anchored: rows.clone(),
             durable: rows,
@@ -273,6 +280,8 @@ impl State {
         for row in self.committed.get(&id).into_iter().chain(&row) {
             *effect ^= row.state.digest(id);
         }
+        self.pages += row.as_ref().map_or(0, Row::pages);
+        self.pages -= self.committed.get(&id).map_or(0, Row::pages);
         match row {
             Some(row) => self.committed.insert_mut(id, row),
             None if self.committed.remove_mut(&id) => {}

@@ -4,6 +4,7 @@ mod backups;
 mod clients;
 mod features;
 mod mirrors;
+mod monitoring;
 mod released;
 mod upgrade;
 
