@@ -41,6 +41,11 @@ pub(crate) struct StatisticsArguments {
     #[arg(long, value_name = "N", default_value_t = 20)]
     limit: usize,
 
+    /// Add up each statement across all databases, or all statements of each database. Default: a
+    /// line for each statement in each database
+    #[arg(long, value_name = "GROUP", value_parser = ["statement", "database"])]
+    by: Option<String>,
+
     /// Show the statistics, and then reset them
     #[arg(long)]
     reset: bool,
@@ -166,30 +171,39 @@ pub(crate) fn cancel(arguments: &CancelArguments) -> Exit {
 
 pub(crate) fn statistics(arguments: &StatisticsArguments) -> Exit {
     let method = if arguments.reset { "DELETE" } else { "GET" };
-    run(
-        &arguments.list.node,
-        (method, "/v1/statistics"),
-        |mut body| {
-            if let Value::Array(all) = &mut body["statements"] {
-                all.truncate(arguments.limit);
+    let (path, key) = match &arguments.by {
+        Some(by) => (format!("/v1/statistics?by={by}"), "groups"),
+        None => ("/v1/statistics".to_owned(), "statements"),
+    };
+    let by_database = arguments.by.as_deref() == Some("database");
+    run(&arguments.list.node, (method, &path), |mut body| {
+        match &mut body[key] {
+            Value::Array(all) => all.truncate(arguments.limit),
+            _ if arguments.by.is_some() => {
+                return Err("the node's release can't group statistics".to_owned());
             }
-            if arguments.list.json {
-                return Ok(format!("{body:#}\n"));
-            }
-            let row = |item: &Value| {
-                let total = number(item, "total_ms");
-                [
-                    time(total),
-                    text_at(item, "/calls"),
-                    time(total / number(item, "calls").max(1.0)),
-                    time(number(item, "max_ms")),
-                    text_at(item, "/rows"),
-                    text_at(item, "/errors"),
-                    statement(item),
-                ]
-            };
-            let header = ["total", "calls", "mean", "max", "rows", "errors", "sql"];
-            Ok(table(header, items(&body["statements"]).map(row)))
-        },
-    )
+            _ => {}
+        }
+        if arguments.list.json {
+            return Ok(format!("{body:#}\n"));
+        }
+        let row = |item: &Value| {
+            let total = number(item, "total_ms");
+            [
+                time(total),
+                text_at(item, "/calls"),
+                time(total / number(item, "calls").max(1.0)),
+                time(number(item, "max_ms")),
+                text_at(item, "/rows"),
+                text_at(item, "/errors"),
+                match by_database {
+                    true => text_at(item, "/database"),
+                    false => statement(item),
+                },
+            ]
+        };
+        let last = if by_database { "database" } else { "sql" };
+        let header = ["total", "calls", "mean", "max", "rows", "errors", last];
+        Ok(table(header, items(&body[key]).map(row)))
+    })
 }

@@ -7,7 +7,8 @@ use crate::router::Router;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use sqlrep_core::NodeId;
-use sqlrep_service::monitor::{Activity, CancelOutcome, Monitor, StatementTotals};
+use sqlrep_service::catalog::DEFAULT_DATABASE;
+use sqlrep_service::monitor::{Activity, CancelOutcome, Grouping, Monitor, StatementTotals};
 use std::time::Duration;
 
 pub(crate) const PATH: &str = "/v1/activity";
@@ -138,13 +139,28 @@ pub(crate) async fn statistics(
         .authorize_activity(call, &permit.auth_cache))
     .await?;
     let reset = call.method == Method::DELETE;
-    let all = monitor(router)?.statistics(reset).await;
+    let by = match call.params.get("by") {
+        None => None,
+        Some("statement") => Some(Grouping::Statement),
+        Some("database") => Some(Grouping::Database),
+        Some(_) => {
+            return Err(ApiError::BadRequest(
+                "invalid by: expected statement or database".to_owned(),
+            ));
+        }
+    };
+    let all = monitor(router)?.statistics(by, reset).await;
     let items = all
         .items
         .iter()
         .map(|(sql, totals): &(_, StatementTotals)| {
+            let database = totals.database.as_deref();
+            let (database, sql) = match by {
+                Some(Grouping::Database) => (database.or(Some(DEFAULT_DATABASE)), None),
+                _ => (database, Some(sql)),
+            };
             json!({
-                "database": totals.database,
+                "database": database,
                 "sql": sql,
                 "calls": totals.calls,
                 "errors": totals.errors,
@@ -153,5 +169,7 @@ pub(crate) async fn statistics(
                 "max_ms": millis(totals.max),
             })
         });
-    Ok(respond(call, "statements", items, &all.missing))
+    // The name lets a client notice that an earlier release has ignored the parameter.
+    let name = by.map_or("statements", |_| "groups");
+    Ok(respond(call, name, items, &all.missing))
 }

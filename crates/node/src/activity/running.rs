@@ -5,7 +5,7 @@ use super::statistics::Statistics;
 use super::texts::Texts;
 use sqlrep_core::{Cancellation, NodeId, WriteError};
 use sqlrep_env::{Clock, Moment};
-use sqlrep_service::monitor::{ActivityId, ActivityKind, Caller, StatementTotals};
+use sqlrep_service::monitor::{ActivityId, ActivityKind, Caller, Grouping, StatementTotals};
 use sqlrep_service::{Response, SessionId};
 use sqlrep_sql::{Reply, Request};
 use std::collections::BTreeMap;
@@ -188,8 +188,12 @@ impl Tracker {
         self.state().sessions.clone()
     }
 
-    pub(crate) fn statistics(&self, reset: bool) -> Vec<(String, StatementTotals)> {
-        self.state().statistics.read(reset)
+    pub(crate) fn statistics(
+        &self,
+        by: Option<Grouping>,
+        reset: bool,
+    ) -> Vec<(String, StatementTotals)> {
+        self.state().statistics.read(by, reset)
     }
 
     pub(crate) fn slow_count(&self) -> u64 {

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use sqlrep_service::monitor::{
-    Activity, ActivityId, CancelOutcome, LeaderStatus, Problem, StatementTotals,
+    Activity, ActivityId, CancelOutcome, Grouping, LeaderStatus, Problem, StatementTotals,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,6 +18,10 @@ pub(crate) enum MonitorCall {
     },
     Problems,
     LeaderStatus,
+    GroupedStatistics {
+        by: Grouping,
+        reset: bool,
+    },
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -102,6 +106,13 @@ mod tests {
             (MonitorCall::Statistics { reset: true }, &[1, 13, 3, 1]),
             (MonitorCall::Problems, &[1, 13, 4]),
             (MonitorCall::LeaderStatus, &[1, 13, 5]),
+            (
+                MonitorCall::GroupedStatistics {
+                    by: Grouping::Database,
+                    reset: false,
+                },
+                &[1, 13, 6, 1, 0],
+            ),
         ] {
             assert_eq!(encode(&PeerRequest::Monitor(call))[..], *expected);
         }

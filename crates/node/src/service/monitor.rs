@@ -10,8 +10,8 @@ use sqlrep_async_impl::async_impl;
 use sqlrep_core::NodeId;
 use sqlrep_service::Admin;
 use sqlrep_service::monitor::{
-    Activity, ActivityId, CancelOutcome, Gathered, LeaderStatus, Monitor, Problem, ProblemKind,
-    ProblemSource, StatementTotals,
+    Activity, ActivityId, CancelOutcome, Gathered, Grouping, LeaderStatus, Monitor, Problem,
+    ProblemKind, ProblemSource, StatementTotals,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,10 @@ impl NodeService {
                 })
             }
             MonitorCall::Statistics { reset } => {
-                MonitorResponse::Statistics(self.database.tracker.statistics(reset))
+                MonitorResponse::Statistics(self.database.tracker.statistics(None, reset))
+            }
+            MonitorCall::GroupedStatistics { by, reset } => {
+                MonitorResponse::Statistics(self.database.tracker.statistics(Some(by), reset))
             }
             MonitorCall::Problems => MonitorResponse::Problems(self.own_problems()),
             MonitorCall::LeaderStatus => {
@@ -139,8 +142,15 @@ impl Monitor for NodeService {
         (worst.or(outcomes.first().copied())).unwrap_or(CancelOutcome::NotFound)
     }
 
-    async fn statistics(&self, reset: bool) -> Gathered<(String, StatementTotals)> {
-        let call = MonitorCall::Statistics { reset };
+    async fn statistics(
+        &self,
+        by: Option<Grouping>,
+        reset: bool,
+    ) -> Gathered<(String, StatementTotals)> {
+        let call = match by {
+            None => MonitorCall::Statistics { reset },
+            Some(by) => MonitorCall::GroupedStatistics { by, reset },
+        };
         let gather = self.gather(call, |_, response| match response {
             MonitorResponse::Statistics(statements) => Some(statements),
             _ => None,

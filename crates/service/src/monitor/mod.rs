@@ -127,6 +127,15 @@ pub enum CancelOutcome {
     NotFound,
 }
 
+/// What the statistics are added up by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Grouping {
+    /// Each statement, across all databases. The totals name no database.
+    Statement,
+    /// Each database. The texts are empty.
+    Database,
+}
+
 /// The totals of all executions of one statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatementTotals {
@@ -181,7 +190,11 @@ pub trait Monitor: Send + Sync {
     async fn cancel_by_key(&self, key: &str) -> CancelOutcome;
 
     /// Returns the totals of each statement, by descending time. With `reset`, they begin anew.
-    async fn statistics(&self, reset: bool) -> Gathered<(String, StatementTotals)>;
+    async fn statistics(
+        &self,
+        by: Option<Grouping>,
+        reset: bool,
+    ) -> Gathered<(String, StatementTotals)>;
 
     /// Returns the problems of this node. Never waits for the network.
     fn own_problems(&self) -> Vec<Problem>;

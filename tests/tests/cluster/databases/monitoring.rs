@@ -41,3 +41,28 @@ fn the_status_covers_all_databases_and_names_one_at_its_limit() {
         assert_eq!(list[0]["name"], first);
     }
 }
+
+#[test]
+fn the_statistics_of_all_nodes_are_grouped() {
+    let mut cluster = Cluster::with_flags(3, &["--databases"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    create(node, "a", 1);
+    create(node, "b", 1);
+    succeed(node, &["statistics", "--reset"]);
+    for (node, name) in cluster.nodes.iter().zip(["a", "b", "b"]) {
+        write(node, name, "DELETE FROM t");
+    }
+    let groups = |by, key: &str| {
+        let all: Value = succeed(node, &["statistics", "--json", "--by", by])
+            .parse()
+            .unwrap();
+        let all = all["groups"].as_array().unwrap().iter();
+        let mut lines =
+            Vec::from_iter(all.map(|it| format!("{} {}", it[key].as_str().unwrap(), it["calls"])));
+        lines.sort();
+        lines
+    };
+    assert_eq!(groups("statement", "sql"), ["DELETE FROM t 3"]);
+    assert_eq!(groups("database", "database"), ["a 1", "b 2"]);
+}

@@ -200,7 +200,7 @@ fn statistics_of_all_nodes_are_summed_by_statement() {
             !admin
                 .monitor()
                 .unwrap()
-                .statistics(true)
+                .statistics(None, true)
                 .await
                 .items
                 .is_empty()
@@ -213,7 +213,7 @@ fn statistics_of_all_nodes_are_summed_by_statement() {
                 .await
                 .unwrap();
         }
-        let all = admin.monitor().unwrap().statistics(false).await.items;
+        let all = admin.monitor().unwrap().statistics(None, false).await.items;
         let shown = Vec::from_iter(
             all.iter()
                 .map(|(sql, it)| (&**sql, it.calls, it.errors, it.rows)),

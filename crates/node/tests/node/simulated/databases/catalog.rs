@@ -94,7 +94,12 @@ fn a_key_belongs_to_one_database() {
                 assert_eq!(sum(&nodes, name).await, 1);
             }
         }
-        let all = nodes[0].admin().monitor().unwrap().statistics(false).await;
+        let all = nodes[0]
+            .admin()
+            .monitor()
+            .unwrap()
+            .statistics(None, false)
+            .await;
         let inserts = all.items.iter().filter(|it| it.0.starts_with("INSERT"));
         let mut calls = Vec::from_iter(inserts.map(|it| (it.1.database.as_deref(), it.1.calls)));
         calls.sort_unstable();
