@@ -383,6 +383,38 @@ async function permissionsAreRespected() {
   await analyst.page.getByText("needs the status permission").waitFor();
 }
 
+async function databasesAreListedSearchedAndSwitched() {
+  const admin = await open(protectedAddress, "admin");
+  const odd = `shop #?% ${MARKUP}`;
+  const shops = Array.from({ length: 55 }, (_, number) => `shop${number}`);
+  for (const name of ["secret", odd, ...shops]) {
+    const url = `http://${protectedAddress}/v1/namespaces/${encodeURIComponent(name)}/create`;
+    assert.equal((await admin.page.request.post(url)).status(), 200);
+  }
+  /** @param {User} user @param {string} text */
+  async function search({ page }, text) {
+    await page.reload();
+    await page.getByText("Databases", { exact: true }).click();
+    await page.getByLabel("Find a database").fill(text);
+    return page.locator("#database-list > *").allInnerTexts();
+  }
+  assert.deepEqual(await search(admin, "SECR"), ["secret"]);
+  assert.deepEqual(await search(admin, "img"), [odd]);
+  await admin.page.getByRole("link", { name: odd }).click();
+  await admin.page.getByRole("heading", { name: odd }).waitFor();
+  await admin.cells("CREATE TABLE own AS SELECT 7");
+  await admin.page.close();
+
+  const support = await open(protectedAddress, "support");
+  assert.equal((await search(support, "")).at(-1), "6 more");
+  assert.deepEqual(await search(support, "secret"), ["No database matches."]);
+  await search(support, "img");
+  await support.page.keyboard.press("Enter");
+  await support.page.getByRole("heading", { name: odd }).waitFor();
+  assert.deepEqual(await support.cells("SELECT * FROM own"), ["7"]);
+  await support.page.close();
+}
+
 /**
  * @param {User} user
  * @param {string} path
@@ -416,6 +448,7 @@ try {
   await pageSuitsKeyboardsAndPhones(user);
   await user.page.close();
   await permissionsAreRespected();
+  await databasesAreListedSearchedAndSwitched();
   if (screenshot !== undefined) await takeScreenshot(await open(clusterAddress), screenshot);
   assert.deepEqual(failures, []);
   console.log("console: all checks passed");

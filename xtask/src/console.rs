@@ -63,6 +63,7 @@ fn start_protected_node(
     let addresses = free_addresses(2).map_err(failed)?;
     let mut command = NodeCommand::new(&directory.join("protected"), &addresses[0], &addresses[1])
         .mode("page")
+        .option("databases", true)
         .option("auth", root.join("tests/console/users.json").display())
         .option(
             "backup",

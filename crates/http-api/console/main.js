@@ -6,6 +6,7 @@
 import * as activity from "./activity.js";
 import * as browse from "./browse.js";
 import * as cluster from "./cluster.js";
+import * as databases from "./databases.js";
 import { DATABASE } from "./node.js";
 import { at, load, store } from "./page.js";
 import * as schema from "./schema.js";
@@ -57,6 +58,7 @@ if (DATABASE !== "") {
 }
 initTheme();
 sql.init();
+databases.init();
 schema.init();
 browse.init();
 route();

@@ -67,6 +67,11 @@ export async function split(sql) {
   return JSON.parse(await request("/v1/split", "query", { method: "POST", body: sql }));
 }
 
+/** @returns {Promise<string[]>} */
+export async function databaseNames() {
+  return JSON.parse(await request("/v1/databases", "query")).names;
+}
+
 /** @returns {Promise<Member[]>} */
 export async function members() {
   return JSON.parse(await request("/nodes?ver=2&nonvoters&timeout=2s", "status")).nodes;

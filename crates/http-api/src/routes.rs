@@ -4,7 +4,7 @@
 //! pointers would require a boxed future, and thus an allocation, for every request.
 
 use crate::access::client_limits::ConnectionPermit;
-use crate::admin::{backup, checkpoint, databases, members, rewind, settings};
+use crate::admin::{backup, checkpoint, database_names, databases, members, rewind, settings};
 use crate::changes;
 use crate::monitoring::{activity, check, console, metrics, problems, status, vars};
 use crate::options::RELEASE;
@@ -222,6 +222,8 @@ routes! {
         // libSQL's admin API has its own form of credentials, and a user manages only some names.
         Databases(Prefix(databases::PATH), GET_POST_DELETE, CheckedByHandler) =>
             Box::pin(databases::handle(router, call, &body)).await,
+        DatabaseNames(Exact("/v1/databases"), GET, CheckedByHandler) =>
+            Box::pin(database_names::handle(router, call)).await,
         Snapshot(Exact("/snapshot"), POST, Needs(&[Snapshot])) =>
             checkpoint::snapshot(router).await,
         Reap(Exact("/reap"), POST, Needs(&[Snapshot])) =>

@@ -287,6 +287,16 @@ impl UserTable {
             })
     }
 
+    /// Returns whether the authenticated `user`, or else any client, may know of `database`.
+    pub(super) fn shows(&self, user: Option<&str>, database: &str) -> bool {
+        let name = user.unwrap_or(WILDCARD_USER);
+        let mut own = Permission::NAMES
+            .iter()
+            .filter(|(_, it)| it.concerns_database());
+        own.any(|(_, need)| self.allows(name, *need, database))
+            || self.allows_added(user, MANAGE_DATABASES, Some(database))
+    }
+
     fn with_wildcard(&self, name: &str) -> impl Iterator<Item = &User> {
         [name, WILDCARD_USER]
             .map(|name| self.users.get(name))

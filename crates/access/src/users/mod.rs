@@ -263,6 +263,23 @@ impl Users {
         })
     }
 
+    /// Returns a test for the names of the databases that the client may use or manage, or
+    /// `None` if its password is wrong.
+    #[doc(hidden)]
+    pub async fn visible(
+        &self,
+        credentials: Option<&Credentials>,
+    ) -> Option<impl Fn(&str) -> bool + Send + Sync + use<>> {
+        let table = self.table.get();
+        if let Some(Credentials { user, password }) = credentials
+            && !self.checker.verify(&table, user, password).await
+        {
+            return None;
+        }
+        let user = credentials.map(|it| it.user.clone());
+        Some(move |name: &str| table.shows(user.as_deref(), name))
+    }
+
     /// Returns a message if the file has changed and is invalid.
     #[doc(hidden)]
     #[must_use]

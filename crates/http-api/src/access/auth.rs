@@ -54,7 +54,7 @@ impl<'a> Login<'a> {
         }
     }
 
-    fn credentials(self) -> Option<Credentials> {
+    pub(crate) fn credentials(self) -> Option<Credentials> {
         let from_token = self.token.and_then(Credentials::from_token);
         from_token.or_else(|| Credentials::from_basic_header(self.header))
     }
@@ -221,6 +221,18 @@ impl Authorizer {
         match &self.users {
             Some(users) => {
                 let test = users.manageable(login.credentials().as_ref()).await;
+                Ok(Box::new(test.ok_or(ApiError::Unauthorized)?))
+            }
+            None if self.has_jwt_keys() => Err(ApiError::UserRequired),
+            None => Ok(Box::new(|_| true)),
+        }
+    }
+
+    /// Returns a test for the names of the databases that a client may see.
+    pub(crate) async fn visible_databases(&self, login: Login<'_>) -> Result<NameTest, ApiError> {
+        match &self.users {
+            Some(users) => {
+                let test = users.visible(login.credentials().as_ref()).await;
                 Ok(Box::new(test.ok_or(ApiError::Unauthorized)?))
             }
             None if self.has_jwt_keys() => Err(ApiError::UserRequired),

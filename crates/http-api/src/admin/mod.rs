@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod checkpoint;
+pub(crate) mod database_names;
 pub(crate) mod databases;
 pub(crate) mod members;
 pub(crate) mod rewind;

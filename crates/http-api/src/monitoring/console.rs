@@ -30,6 +30,7 @@ const FILES: &[(&str, &str)] = embed![
     "connection.js",
     "console.css",
     "data.css",
+    "databases.js",
     "export.js",
     "grid.js",
     "history.js",

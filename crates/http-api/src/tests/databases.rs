@@ -20,6 +20,9 @@ const METHODS: [&str; 5] = ["GET", "HEAD", "POST", "PUT", "DELETE"];
 /// The routes that need no permission, and reveal nothing of any database.
 const PUBLIC: [&str; 5] = ["/health", "/version", "/console", "/", "/v1/cancel"];
 
+/// The routes that list the databases of their user, whichever one the request selects.
+const LISTS: [&str; 2] = ["/v1/namespaces", "/v1/databases"];
+
 fn server(issuer: &Issuer) -> (Options, AccessOptions) {
     let perms = [
         "query",
@@ -73,6 +76,26 @@ async fn status(api: &TestApi, (method, path): (&str, &str), token: &str, host: 
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_list_of_names_has_only_the_databases_of_its_user() {
+    let issuer = Issuer::new();
+    let (options, access) = server(&issuer);
+    let api = TestApi::with_access(Mock::new(), options, &access);
+    for (user, names) in [
+        ("earlier:pw", json!(["default"])),
+        ("pattern:pw", json!([])),
+    ] {
+        let header = Credentials::from_pair(user).unwrap().header();
+        let response = api
+            .send_with("GET", LISTS[1], &[("authorization", &header)], "")
+            .await;
+        assert_eq!(response.body, json!({ "names": names }).to_string());
+    }
+    for token in ["earlier:wrong", "", &issuer.token(&json!({"id": "a"}))] {
+        assert_eq!(status(&api, ("GET", LISTS[1]), token, "").await, 401);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_route_accepts_the_credentials_of_another_database() {
     let issuer = Issuer::new();
     let (options, access) = server(&issuer);
@@ -93,7 +116,7 @@ async fn no_route_accepts_the_credentials_of_another_database() {
                 .map(|it| format!("/v1/namespaces/{it}"));
             let table = Route::all()
                 .map(|it| it.0)
-                .filter(|it| !PUBLIC.contains(it) && *it != "/v1/namespaces");
+                .filter(|it| !PUBLIC.contains(it) && !LISTS.contains(it));
             for path in table.map(str::to_owned).chain(managed) {
                 let forms = [
                     (format!("/dbs/{other}{path}"), String::new()),
