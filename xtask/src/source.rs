@@ -44,8 +44,9 @@ const BANNED: [(&str, &[&str], &str); 5] = [
         "thread::sleep(",
         &[
             "crates/launcher/",
-            "crates/fuse/",
+            "crates/fuse/src/neighbors.rs",
             "crates/cli/src/files/mounted.rs",
+            "crates/cli/src/migration/mod.rs",
             "crates/cli/src/shell/connection.rs",
             "crates/extension/src/client.rs",
         ],

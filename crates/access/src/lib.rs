@@ -37,6 +37,8 @@ mod trust;
 mod users;
 mod watched;
 
+#[doc(hidden)]
+pub use databases::matches_any;
 #[allow(deprecated, reason = "re-exports the deprecated names")]
 pub use deprecated::{Admitted, hashed};
 pub use error::AccessError;

@@ -2,6 +2,7 @@
 
 use crate::client::{Client, ClientError, check_status, path_segment};
 use crate::exit::Exit;
+use crate::migration::{self, MigrateArguments};
 use crate::readable::Units;
 use crate::remote::NodeAddress;
 use crate::replicas::{parse_time, plain_table};
@@ -99,6 +100,8 @@ enum Action {
         #[arg(long, value_name = "SIZE")]
         max_size: Option<Size>,
     },
+    /// Run a SQL script once on each database, in a transaction that checks and sets user_version
+    Migrate(MigrateArguments),
     /// Rename a database. Its open transactions are rolled back
     Rename {
         #[command(flatten)]
@@ -191,6 +194,7 @@ fn run_action(action: &Action) -> Result<Exit, Exit> {
             return Ok(terminal::print_result(list(&node.client()?, *sort, *json)));
         }
         Action::Import { directory } => return Ok(crate::mount::import_directory(directory)),
+        Action::Migrate(arguments) => return migration::run(arguments),
         Action::Create { database, max_size } => {
             let body = json!({ "max_db_size": bytes(max_size) });
             Change::post(database, ("create", None), body, "Created")

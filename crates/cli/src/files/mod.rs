@@ -4,6 +4,7 @@
 //! Invariant: a downloaded file appears complete or not at all. An uploaded database is a
 //! consistent snapshot, even if another program is writing to it.
 
+mod each;
 mod mistakes;
 mod mounted;
 mod paced;
@@ -13,6 +14,7 @@ mod replaced;
 pub(crate) use progress::Progress;
 
 use crate::client::{Client, ClientError};
+use crate::each::Each;
 use crate::exit::Exit;
 use crate::remote::DatabaseAddress;
 use crate::replicas::KeyArgument;
@@ -23,6 +25,7 @@ use paced::Paced;
 use sqlrep_backup::{BackupError, BackupKey, decrypt_if_encrypted};
 use sqlrep_server::{LocalFile, Mount};
 use sqlrep_service::catalog::DEFAULT_DATABASE;
+use sqlrep_user_file::paths::with_suffix;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -34,7 +37,8 @@ const STDIO: &str = "-";
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BackupArguments {
     /// Output file, or - for standard output. The format is a SQLite database, or a SQL script if
-    /// the name ends in .sql. A final .gz adds gzip compression
+    /// the name ends in .sql. A final .gz adds gzip compression. With --each, {} stands for the
+    /// name of the database
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
 
@@ -52,6 +56,9 @@ pub(crate) struct BackupArguments {
 
     #[command(flatten)]
     pub(crate) key: KeyArgument,
+
+    #[command(flatten)]
+    each: Each,
 }
 
 /// Flags of `sqlrep load`.
@@ -108,7 +115,11 @@ pub(crate) fn backup(arguments: &BackupArguments) -> Exit {
         key,
     });
     let options = options.map_err(FileError::from);
-    let saved = options.and_then(|options| save_with(&client, &arguments.file, &options));
+    if let (Ok(options), true) = (&options, arguments.each.is_given()) {
+        return crate::each::exit_code(each::export(client, arguments, options));
+    }
+    let saved = options
+        .and_then(|options| save_with(&client, (&arguments.file, &arguments.file), &options));
     if saved.is_ok() && arguments.file != Path::new(STDIO) {
         let (target, file) = (client.target(), arguments.file.display());
         terminal::closing_note(&format!("Exported the database at {target} to {file}."));
@@ -171,12 +182,17 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
         vacuum,
         ..SaveOptions::default()
     };
-    save_with(client, file, &options)
+    save_with(client, (file, file), &options)
 }
 
-fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), FileError> {
+/// The path that the user has `given` selects the format, whatever a database is called.
+fn save_with(
+    client: &Client,
+    (given, file): (&Path, &Path),
+    options: &SaveOptions,
+) -> Result<(), FileError> {
     let (name, key) = (
-        file.to_string_lossy().to_ascii_lowercase(),
+        given.to_string_lossy().to_ascii_lowercase(),
         options.key.as_ref(),
     );
     if name.ends_with(".age") && key.is_none() {
@@ -200,7 +216,7 @@ fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), 
     if options.local {
         path.push_str("&noleader");
     }
-    if file == Path::new(STDIO) {
+    if given == Path::new(STDIO) {
         return download_with(client, &path, terminal::stdout(), file, key).map(drop);
     }
     mistakes::check_export(file).map_err(file_error(file))?;
@@ -257,8 +273,7 @@ fn download_with(
 /// Deleting it could lose the last commits of a database that is open or was moved away.
 fn check_no_journal(file: &Path) -> Result<(), FileError> {
     for suffix in ["-wal", "-journal"] {
-        let mut journal = file.as_os_str().to_owned();
-        journal.push(suffix);
+        let journal = with_suffix(file, suffix);
         // SQLite ignores a file that is empty or has a zeroed header.
         let mut first = [0];
         let error = match File::open(&journal).and_then(|mut it| it.read(&mut first)) {
@@ -270,7 +285,7 @@ fn check_no_journal(file: &Path) -> Result<(), FileError> {
                  database, and move the file away if it remains",
             ),
         };
-        return Err(file_error(Path::new(&journal))(error));
+        return Err(file_error(&journal)(error));
     }
     Ok(())
 }
@@ -322,8 +337,8 @@ pub(crate) fn download(
     }
     if headers.contains_key("x-sqlrep-other-databases") && !client.has_selection() {
         terminal::note(
-            "note: this is only the default database; sqlrep db list shows the others, and \
-             --database selects one\n",
+            "note: this is only the default database; sqlrep db list shows the others, \
+             --database selects one, and --each '*' all\n",
         );
     }
     Ok(cluster)

@@ -17,6 +17,7 @@ pub(crate) struct Progress {
     bytes: u64,
     /// The total size in bytes, if it is known.
     total: Option<u64>,
+    line: fn(&str, u64, Option<u64>) -> String,
     clock: SystemClock,
     next: Moment,
     interval: Duration,
@@ -31,6 +32,7 @@ impl Progress {
             verb,
             bytes: 0,
             total,
+            line,
             next: clock.now().after(QUIET),
             clock,
             interval: if is_terminal {
@@ -43,7 +45,14 @@ impl Progress {
         }
     }
 
-    pub(super) fn add(&mut self, bytes: usize) {
+    /// Counts databases instead of bytes.
+    pub(crate) fn of_databases(total: usize) -> Self {
+        let mut progress = Self::new("databases", Some(total as u64));
+        progress.line = |noun, done, total| format!("{done} of {} {noun}", total.unwrap_or(done));
+        progress
+    }
+
+    pub(crate) fn add(&mut self, bytes: usize) {
         self.advance_to(self.bytes + bytes as u64);
     }
 
@@ -53,7 +62,7 @@ impl Progress {
         if now >= self.next {
             self.next = now.after(self.interval);
             self.has_printed = true;
-            let line = line(self.verb, self.bytes, self.total);
+            let line = (self.line)(self.verb, self.bytes, self.total);
             match self.is_terminal {
                 true => terminal::transient_note(&line),
                 false => terminal::note(&format!("{line}\n")),
@@ -65,7 +74,10 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.is_terminal && self.has_printed {
-            terminal::note(&format!("{}\n", line(self.verb, self.bytes, self.total)));
+            terminal::note(&format!(
+                "{}\n",
+                (self.line)(self.verb, self.bytes, self.total)
+            ));
         }
     }
 }

@@ -4,6 +4,7 @@
 use super::arguments::txid;
 use super::time::parse_time;
 use crate::client::{Client, ClientError};
+use crate::each::{Done, Each, exit_code};
 use crate::exit::Exit;
 use crate::remote::DatabaseAddress;
 use crate::terminal::{self, escape_control};
@@ -33,7 +34,7 @@ pub(crate) struct RewindArguments {
     to: Option<Timestamp>,
 
     /// Return to the state after this transaction, as listed by `sqlrep backups`
-    #[arg(long, value_name = "TXID", value_parser = txid_or_empty)]
+    #[arg(long, value_name = "TXID", value_parser = txid_or_empty, conflicts_with = "each")]
     txid: Option<Txid>,
 
     /// Don't ask for confirmation
@@ -50,28 +51,63 @@ pub(crate) struct RewindArguments {
 
     #[command(flatten)]
     node: DatabaseAddress,
+
+    #[command(flatten)]
+    each: Each,
 }
 
 /// Runs `sqlrep rewind`.
 pub(crate) fn run(arguments: &RewindArguments) -> Exit {
     match arguments.node.client() {
+        Ok(client) if arguments.each.is_given() => {
+            exit_code(rewind_each(client.unlimited(), arguments))
+        }
         Ok(client) => terminal::print_result(rewind(&client.unlimited(), arguments)),
         Err(exit) => exit,
     }
 }
 
-fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String> {
+fn rewind_each(client: Client, arguments: &RewindArguments) -> Result<(), String> {
+    let (target, time) = (
+        client.target().clone(),
+        arguments.to.ok_or("--each needs --to")?,
+    );
+    let selection = arguments.each.select(client)?;
+    if !arguments.yes {
+        confirm(&format!(
+            "This returns {} databases at {target} to their states before {time:.3}, and discards \
+             all later writes.",
+            selection.names.len()
+        ))?;
+    }
+    selection.run_and_print(arguments.json, |client, name| {
+        let (txid, state) = plan(client, arguments, &format!("{name}: "))?;
+        let json = send(client, &json!({ "txid": txid, "force": arguments.force }))?;
+        let replaced = field(&json, "replaced_txid")?;
+        Ok(Done {
+            text: format!("returned to {state}; --txid {replaced} undoes this"),
+            json,
+        })
+    })
+}
+
+/// Returns the transaction that the flags select, and its description. Warnings begin with `label`.
+fn plan(
+    client: &Client,
+    arguments: &RewindArguments,
+    label: &str,
+) -> Result<(String, String), String> {
     let mut request = match (arguments.to, arguments.txid) {
         (Some(time), _) => json!({ "timestamp": time.to_string() }),
         (None, txid) => json!({ "txid": txid.map(|txid| txid.to_string()) }),
     };
     request["dry_run"] = true.into();
-    let plan = waiting::show("reading the backup", || send(client, &request))?;
+    let plan = send(client, &request)?;
     let warnings = plan["warnings"].as_array().into_iter().flatten();
     for warning in warnings.filter_map(Value::as_str) {
-        terminal::note(&format!("warning: {warning}\n"));
+        terminal::note(&format!("warning: {label}{warning}\n"));
     }
-    let (txid, target) = (field(&plan, "txid")?, client.target());
+    let txid = field(&plan, "txid")?;
     let state = match txid.as_str() {
         EMPTY => "its empty state".to_owned(),
         _ => format!(
@@ -79,6 +115,12 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
             field(&plan, "timestamp")?
         ),
     };
+    Ok((txid, state))
+}
+
+fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String> {
+    let (txid, state) = waiting::show("reading the backup", || plan(client, arguments, ""))?;
+    let target = client.target();
     let subject = match &arguments.node.database {
         Some(name) => format!("database {name:?}"),
         None => "cluster".to_owned(),

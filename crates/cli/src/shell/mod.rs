@@ -8,6 +8,7 @@
 mod command;
 mod completion;
 mod connection;
+mod each;
 mod format;
 mod hrana;
 mod import;
@@ -20,6 +21,7 @@ mod stateless;
 mod statements;
 mod words;
 
+use crate::each::Each;
 use crate::exit::Exit;
 use crate::remote::DatabaseAddress;
 use crate::terminal;
@@ -68,6 +70,15 @@ pub(crate) struct ShellArguments {
         hide_default_value = true
     )]
     level: Level,
+
+    #[command(flatten)]
+    each: Each,
+}
+
+impl ShellArguments {
+    const fn format(&self) -> Format {
+        if self.json { Format::Json } else { self.format }
+    }
 }
 
 pub(crate) fn run(arguments: &ShellArguments) -> Exit {
@@ -75,6 +86,9 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         Ok(client) => client,
         Err(exit) => return exit,
     };
+    if arguments.each.is_given() {
+        return crate::each::exit_code(each::run(client.unlimited(), arguments));
+    }
     let target = client.target().clone();
     let env = Env::real();
     let completion = Completion(client.quick());
@@ -93,11 +107,7 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         out: &mut out,
         file: None,
         interrupts,
-        format: if arguments.json {
-            Format::Json
-        } else {
-            arguments.format
-        },
+        format: arguments.format(),
         layout: Layout::default(),
         level: arguments.level,
         timer: false,

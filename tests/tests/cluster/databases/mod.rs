@@ -2,6 +2,7 @@
 
 mod backups;
 mod clients;
+mod each;
 mod features;
 mod mirrors;
 mod monitoring;

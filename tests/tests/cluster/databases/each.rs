@@ -1,0 +1,153 @@
+//! One command on many databases.
+
+use super::{command, create, fail, succeed, sum, write, write_with};
+use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
+use crate::process::NodeProcess;
+
+const NAMES: [&str; 3] = ["t*", "t.sql", "t1"];
+
+fn start(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::with_flags(1, &[flags, &["--databases"]].concat());
+    cluster.start_all();
+    for (name, x) in NAMES.into_iter().chain(["other"]).zip(1..) {
+        create(&cluster.nodes[0], name, x);
+    }
+    cluster
+}
+
+fn sums(node: &NodeProcess) -> [i64; 3] {
+    assert_eq!(sum(node, "other"), 4);
+    NAMES.map(|name| sum(node, name))
+}
+
+fn a_migration_takes_effect_once_and_continues_after_a_failure() {
+    let (cluster, script) = (start(&[]), tempfile::NamedTempFile::new().unwrap());
+    let (node, path) = (&cluster.nodes[0], script.path().to_str().unwrap());
+    std::fs::write(path, "UPDATE t SET x = x * 10;\nCREATE TABLE u (y);").unwrap();
+    let migrate = |version| ["db", "migrate", path, "--each=t*", "--to-version", version];
+    write(node, "t1", "CREATE TABLE u (y)");
+    fail(
+        node,
+        &migrate("2"),
+        "at version 0, but the script needs version 1",
+    );
+    fail(node, &migrate("1"), "t1: line 2: table u already exists");
+    assert_eq!(sums(node), [10, 20, 3]);
+    write(node, "t1", "DROP TABLE u");
+    let out = std::thread::scope(|scope| {
+        let racing = [(); 3].map(|()| scope.spawn(|| succeed(node, &migrate("1"))));
+        racing.map(|run| run.join().unwrap()).concat()
+    });
+    let count = |text| out.matches(text).count();
+    assert_eq!(
+        [
+            count("t1: migrated to version 1"),
+            count("already at version 1")
+        ],
+        [1, 8]
+    );
+    assert_eq!(sums(node), [10, 20, 30]);
+}
+
+fn a_migration_rebuilds_a_table_without_deleting_the_rows_that_refer_to_it() {
+    let (cluster, script) = (start(&[]), tempfile::NamedTempFile::new().unwrap());
+    let (node, path) = (&cluster.nodes[0], script.path().to_str().unwrap());
+    succeed(node, &["settings", "foreign_keys=true"]);
+    let schema = "CREATE TABLE p (id PRIMARY KEY); INSERT INTO p VALUES (1);
+        ALTER TABLE t ADD p REFERENCES p ON DELETE CASCADE; UPDATE t SET p = 1";
+    write(node, "t1", schema);
+    for (id, code) in [(2, 1), (1, 0)] {
+        let rebuild = format!(
+            "PRAGMA foreign_keys=OFF; BEGIN; CREATE TABLE new (id PRIMARY KEY);
+             INSERT INTO new VALUES ({id}); DROP TABLE p; ALTER TABLE new RENAME TO p;
+             PRAGMA foreign_key_check; COMMIT; PRAGMA foreign_keys=ON;"
+        );
+        std::fs::write(path, rebuild).unwrap();
+        let run = command(
+            node,
+            &["db", "migrate", path, "--database=t1", "--to-version=1"],
+            "",
+        );
+        assert_eq!((run.code, sum(node, "t1")), (Some(code), 3), "{}", run.err);
+    }
+}
+
+#[test]
+fn a_query_has_the_rows_of_all_databases_that_succeed() {
+    let cluster = start(&[]);
+    let node = &cluster.nodes[0];
+    let query = [
+        "shell",
+        "--each=*",
+        "--except=o*",
+        "--format=csv",
+        "-cSELECT x FROM t",
+    ];
+    let run = command(node, &query, "");
+    assert_eq!(
+        Vec::from_iter(run.out.lines()),
+        ["database,x", "t*,1", "t.sql,2", "t1,3"]
+    );
+    assert!(
+        run.code == Some(1) && run.err.contains("default: no such table"),
+        "{}",
+        run.err
+    );
+    fail(
+        node,
+        &["shell", "--each=t*", "-cBEGIN; DELETE FROM t"],
+        "lacks a COMMIT",
+    );
+    fail(
+        node,
+        &["shell", "--each=*", "--except=typo", "-cDELETE FROM t"],
+        "matches \"typo\"",
+    );
+    fail(node, &["shell", "--each=*", "-c.tables"], "no dot commands");
+    assert_eq!(sums(node), [1, 2, 3]);
+}
+
+#[test]
+fn databases_are_exported_and_rewound() {
+    let directory = tempfile::tempdir().unwrap();
+    let top = directory.path().display();
+    let cluster = start(&[&format!("--backup={top}/backup")]);
+    let node = &cluster.nodes[0];
+    fail(
+        node,
+        &["export", "--each=t*", &format!("{top}/one.db")],
+        "needs {}",
+    );
+    succeed(node, &["export", "--each=t*", &format!("{top}/new/{{}}")]);
+    for name in NAMES {
+        assert!(
+            std::fs::read(format!("{top}/new/{name}"))
+                .unwrap()
+                .starts_with(b"SQLite")
+        );
+    }
+    // The second upload leaves the first one in the past.
+    for table in ["u", "v"] {
+        write_with(
+            node,
+            "other",
+            "durable=backup",
+            &format!("CREATE TABLE {table} (y)"),
+        );
+    }
+    let to = format!("--to={}", jiff::Timestamp::now());
+    succeed(node, &["shell", "--each=t*", "-cDELETE FROM t"]);
+    fail(node, &["rewind", "--each=t*", &to], "returns 3 databases");
+    assert_eq!(sums(node), [0; 3]);
+    let out = succeed(node, &["rewind", "--each=t*", &to, "--yes", "--json"]);
+    assert_eq!(
+        (out.matches("replaced_txid").count(), sums(node)),
+        (3, [1, 2, 3])
+    );
+}
+
+test_in_both_modes!(
+    a_migration_takes_effect_once_and_continues_after_a_failure,
+    a_migration_rebuilds_a_table_without_deleting_the_rows_that_refer_to_it,
+);
