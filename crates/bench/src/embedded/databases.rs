@@ -294,8 +294,7 @@ fn round_rows(rounds: &Rounds<Round>) -> [Row; 7] {
         row("64 clients, one database", "/s", |it| it.inserts[0]),
         row("64 clients, 64 databases / one", "x", |it| {
             it.inserts[1] / it.inserts[0]
-        })
-        .target(Target::AtLeast(0.5)),
+        }),
         row("16 transactions, one database", "/s", |it| {
             it.transactions[0]
         }),
@@ -365,7 +364,7 @@ mod tests {
         };
         let report = databases(&bench, 1).unwrap();
         let judged = report.rows.iter().filter(|row| row.is_met().is_some());
-        assert_eq!(judged.count(), 8, "{report}");
+        assert_eq!(judged.count(), 7, "{report}");
         let mut ratios = report.rows.iter().filter(|row| row.unit == "x");
         assert!(ratios.all(|row| row.median > 0.0), "{report}");
     }

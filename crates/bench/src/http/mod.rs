@@ -39,7 +39,11 @@ mod reads;
 mod restart;
 pub(crate) mod rolling;
 mod secured;
+mod tenants;
 mod writes;
+
+#[doc(hidden)]
+pub use tenants::tenants;
 
 pub use changes::changes;
 #[cfg(unix)]

@@ -50,7 +50,7 @@ pub(crate) enum Benchmark {
     /// Measure throughput and memory use as the number and size of rows grow, on three and five
     /// nodes
     Growth(GrowthArguments),
-    /// Measure the cost of named databases on three embedded nodes
+    /// Measure the cost, isolation and migration of named databases on three nodes
     Databases(DatabasesArguments),
 }
 

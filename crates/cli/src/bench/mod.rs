@@ -144,6 +144,18 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
         Benchmark::Databases(arguments) => {
             let bench = embedded_bench(&arguments.measure, arguments.mode.get(), directory);
             on_report(embedded::databases(&bench, arguments.databases)?);
+            let program = std::env::current_exe().map_err(BenchError::Runtime)?;
+            let processes = HttpBench {
+                mode: bench.mode,
+                rounds: bench.rounds,
+                slice: bench.slice,
+                sync_floor: bench.sync_floor,
+                ..HttpBench::new(program, bench.folder, env)
+            };
+            on_report(sqlrep_bench::http::tenants(
+                &processes,
+                arguments.databases,
+            )?);
         }
         Benchmark::Large(arguments) => on_report(large(&LargeBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
