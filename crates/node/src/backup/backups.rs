@@ -1,5 +1,6 @@
 //! The state of the backups that the rest of the node uses.
 
+use super::recent_manifest::RecentManifest;
 use super::status::BackupState;
 use crate::ContinuousBackup;
 use crate::machine::Member;
@@ -30,6 +31,7 @@ pub(crate) struct Backups {
     pub(crate) continuous: Option<Arc<BackupState>>,
     /// The destination of the continuous backup.
     pub(crate) destination: Option<Arc<dyn sqlrep_backup::Store>>,
+    pub(crate) manifest: RecentManifest,
     /// `None` if no scheduled uploads are configured.
     pub(crate) scheduled: watch::Sender<Option<AutoBackupStatus>>,
     /// Set when Raft stops. Holds `None` if another node continues the backups.
@@ -43,6 +45,7 @@ impl Backups {
         backup: Option<&ContinuousBackup>,
     ) -> Self {
         Self {
+            manifest: RecentManifest::default(),
             member,
             store,
             continuous: backup.map(|backup| Arc::new(BackupState::new(backup.store.name()))),

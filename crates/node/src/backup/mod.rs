@@ -31,6 +31,7 @@ mod databases;
 mod history;
 mod lag;
 mod manager;
+mod recent_manifest;
 mod separate;
 mod shutdown;
 mod status;

@@ -8,7 +8,7 @@
 use super::database::DatabaseService;
 use crate::backup::Backups;
 use crate::peer::{self, PeerRequest, PeerResponse, RewindResult};
-use sqlrep_backup::databases::{Listed, database_store, read_manifest};
+use sqlrep_backup::databases::{Manifest, database_store, read_manifest};
 use sqlrep_backup::{BackupError, FileId, Goal, Plan, Provenance, Store, Txid, restore};
 use sqlrep_core::{DatabaseId, LogIndex, ReserveOptions, Retry};
 use sqlrep_service::catalog::Allowance;
@@ -123,7 +123,23 @@ impl Rewind<'_> {
         before_ms: i64,
     ) -> Result<Plan, BackupError> {
         let goal = Goal::Before(before_ms);
-        let newest = self.listed(root, None).await?.unwrap_or_default();
+        let (id, clock) = (
+            self.database.member.binding().id,
+            &self.database.storage.env().clock,
+        );
+        let listed = |manifest: &Manifest| {
+            manifest
+                .databases
+                .get(&id)
+                .filter(|row| manifest.is_filled_in(row))
+                .cloned()
+        };
+        let newest = self
+            .backups
+            .manifest
+            .get(root, id, before_ms, clock.clone())
+            .await?;
+        let newest = listed(&newest).unwrap_or_default();
         let planned = match newest.plan(root, goal).await {
             Ok(Some((_, plan))) => Ok(plan),
             Ok(None) => Plan::find(store, goal).await,
@@ -132,28 +148,15 @@ impl Rewind<'_> {
         // The files come first, because a manifest that was rebuilt doesn't reach as far back.
         if let Err(BackupError::Unknown { .. } | BackupError::Empty { .. }) = planned
             && Plan::has_nothing_before(&**store, before_ms).await?
-            && let Some(then) = self.listed(root, Some(before_ms)).await?
+            && let Some(then) =
+                Box::pin(read_manifest(root, Some(before_ms), clock.clone())).await?
+            && let Some(then) = listed(&then)
             && then.upload.is_none()
             && Allowance::decode(then.bytes_max) != Allowance::Reservation
         {
             return Ok(EMPTY);
         }
         planned
-    }
-
-    /// Returns this database's row in the manifest, unless it has yet to be filled in.
-    async fn listed(
-        &self,
-        root: &dyn Store,
-        before_ms: Option<i64>,
-    ) -> Result<Option<Listed>, BackupError> {
-        let clock = self.database.storage.env().clock.clone();
-        let manifest = Box::pin(read_manifest(root, before_ms, clock)).await?;
-        let mut manifest = manifest.unwrap_or_default();
-        let row = manifest
-            .databases
-            .remove(&self.database.member.binding().id);
-        Ok(row.filter(|row| manifest.is_filled_in(row)))
     }
 
     /// Has the leader load `plan`, because only the leader can pause writes.
