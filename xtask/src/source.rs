@@ -10,7 +10,25 @@ const LINES_MAX: usize = 700;
 ///
 /// Calls that clippy must resolve by type are restricted in clippy.toml instead. For example, std's
 /// `Instant::now` is banned, but tokio's is allowed because it follows a paused clock.
-const BANNED: [(&str, &[&str], &str); 5] = [
+const BANNED: [(&str, &[&str], &str); 6] = [
+    (
+        "DatabaseId::DEFAULT",
+        &[
+            // These have formats and files that differ for the default database.
+            "crates/core/",
+            "crates/node/",
+            "crates/replica/",
+            "crates/sim/",
+            "crates/store/",
+            "crates/env/src/pool.rs",
+            "crates/access/src/databases.rs",
+            "crates/service/src/catalog.rs",
+            "crates/http-api/src/admin/backup.rs",
+            "crates/server/src/maintenance.rs",
+            "crates/server/src/mount/directory/names/state.rs",
+        ],
+        "protocols must treat all databases alike, through sqlrep_service::catalog::Handle",
+    ),
     (
         "std::fs::",
         &[
