@@ -50,7 +50,7 @@ impl Faults {
         if machine.phase() != Phase::On {
             return;
         }
-        members.has_left = members.may_leave && !self.disk_lost && members.random.chance(25);
+        members.has_left = members.may_leave && !self.disk_lost && members.random.chance(50);
         members.votes = !members.votes;
         machine.send_command(match members.has_left {
             true => ProcessCommand::Leave,
