@@ -126,7 +126,7 @@ impl<M: StateMachine> MachineAdapter<M> {
         };
         let described = self.described(&source.end())?;
         Ok(described.map(|described| Snapshot::<M> {
-            snapshot: SnapshotPayload::Source(source),
+            snapshot: SnapshotPayload::Source(Box::new(source)),
             ..described
         }))
     }
@@ -230,6 +230,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
             let what = "internal error: the applied state is older than the durable position";
             return Err(io::Error::other(what));
         };
+        let sink = *sink;
         self.shared.state.writing.block().await;
         let _pause = self.shared.state.lookahead.pause().await;
         let end = sink.end().id;

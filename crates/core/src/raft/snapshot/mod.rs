@@ -44,14 +44,15 @@ use std::time::Duration;
 /// on the receiver.
 const WINDOW: usize = 32;
 
-/// The snapshot data type passed through openraft.
+/// The snapshot data type passed through openraft. Its commands and futures contain this type many
+/// times and are copied for every entry, so it must stay small.
 pub(crate) enum SnapshotPayload<M: StateMachine> {
     /// Only a position, with no data to send.
     Position,
     /// A snapshot to send.
-    Source(M::Source),
+    Source(Box<M::Source>),
     /// A completely received and verified snapshot.
-    Sink(M::Sink),
+    Sink(Box<M::Sink>),
 }
 
 type Snapshot<M> = openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload<M>>;

@@ -325,7 +325,7 @@ async fn finish<M: StateMachine>(
     };
     let snapshot = Snapshot::<M> {
         meta: snapshot_meta(&header.end)?,
-        snapshot: SnapshotPayload::Sink(sink),
+        snapshot: SnapshotPayload::Sink(Box::new(sink)),
     };
     let installed = raft.install_full_snapshot(vote_in(vote)?, snapshot).await;
     let installed = installed.map_err(|fatal| TransferError::Refused(fatal.to_string()))?;

@@ -43,7 +43,7 @@ pub(in crate::raft) async fn send<M: StateMachine>(
     tokio::select! {
         biased;
         closed = cancel => Err(StreamingError::Closed(closed)),
-        sent = transfer(client, vote, source) => sent.map_err(|error| {
+        sent = transfer(client, vote, *source) => sent.map_err(|error| {
             tracing::warn!(%error, "failed to send a snapshot");
             if let TransferError::Machine(error) = &error && error.retry == Retry::Useless {
                 client.shared().state.quarantine(error);
