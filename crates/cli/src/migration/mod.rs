@@ -3,6 +3,7 @@
 //! One request checks `user_version`, runs the script and sets the version. Repeating it is
 //! therefore safe, and an interrupted client leaves no transaction open.
 
+mod foreign_keys;
 mod steps;
 
 use crate::client::{Client, ClientError, check_status};
@@ -13,7 +14,6 @@ use crate::terminal;
 use clap::Args;
 use serde_json::{Value, json};
 use sqlrep_env::{Clock, Lock, Moment, SystemClock};
-use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 use steps::{Step, Versions};
@@ -93,8 +93,8 @@ impl Migration {
         if versions.from >= to {
             return Err("--from-version must be lower than --to-version".to_owned());
         }
-        let file = File::open(path).map_err(|error| error.to_string());
-        let steps = file.and_then(|file| steps::read(file, versions));
+        let file = std::fs::read(path).map_err(|error| error.to_string());
+        let steps = file.and_then(|file| steps::read(&file, versions));
         Ok(Self {
             versions,
             steps: steps.map_err(|why| format!("{}: {why}", path.display()))?,

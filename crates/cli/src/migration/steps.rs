@@ -1,12 +1,14 @@
 //! Turns the script of a migration into the statements of one transactional request.
 
+use super::foreign_keys::ForeignKeys;
 use sqlrep_lexer::{StatementKind, tokens};
-use sqlrep_script::Script;
-use std::io::Read;
+use sqlrep_script::{Lines, Script};
 
 /// Outside a trigger, only a failing function can make a statement fail on purpose.
 const FAIL: &str = "abs(-9223372036854775807 - min(count(*), 1))";
 const FAILURE: &str = "integer overflow";
+
+const VIOLATED: &str = "rows violate a foreign key";
 
 #[derive(Clone, Copy)]
 pub(super) struct Versions {
@@ -61,16 +63,36 @@ fn pragma(sql: &str) -> (String, Option<&str>) {
     )
 }
 
+/// Tools such as dbmate and goose keep the statements that undo a migration in the same file.
+fn reject_down_section(script: &[u8]) -> Result<(), String> {
+    for (line, text) in (1u64..).zip(Lines::new(script)) {
+        let text = text
+            .map_err(|error| error.to_string())?
+            .to_ascii_lowercase();
+        let comment = text.trim_start().strip_prefix("--").unwrap_or_default();
+        let words = comment.split(|it: char| !it.is_alphanumeric());
+        if let ["down" | "downs" | "undo"]
+        | ["down", "migration"]
+        | ["migrate" | "goose", "down", ..] =
+            Vec::from_iter(words.filter(|it| !it.is_empty()))[..]
+        {
+            return Err(format!(
+                "line {line}: this section would undo the migration; remove it from the script"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Reads a script. Its own BEGIN and COMMIT are dropped, because all of it is one transaction.
-pub(super) fn read(script: impl Read, versions: Versions) -> Result<Vec<Step>, String> {
+pub(super) fn read(script: &[u8], versions: Versions) -> Result<Vec<Step>, String> {
+    reject_down_section(script)?;
     let other = format!(
         "pragma_user_version WHERE user_version != {}",
         versions.from
     );
     let mut steps = vec![Step::check(&other, None, "its version has just changed")];
-    // The setting at the start, and the line of one that follows a statement.
-    let (mut foreign_keys, mut late) = (None, None);
-    let (mut has_begun, mut is_open) = (false, false);
+    let (mut foreign_keys, mut is_open) = (ForeignKeys::default(), false);
     for statement in Script::new(script) {
         let statement = statement.map_err(|error| error.to_string())?;
         let (sql, line) = (statement.sql, statement.line);
@@ -81,35 +103,36 @@ pub(super) fn read(script: impl Read, versions: Versions) -> Result<Vec<Step>, S
                 "line {line}: a migration can't contain VACUUM or ROLLBACK"
             ));
         }
-        match (kind, late) {
-            (StatementKind::Empty, _) => {}
-            (StatementKind::Begin | StatementKind::Commit, _) => {
-                is_open = kind == StatementKind::Begin
-            }
-            (StatementKind::Pragma, _) => match pragma(&sql) {
-                (name, Some(_)) if name == "foreign_keys" && has_begun => late = Some(line),
-                (name, Some(_)) if name == "foreign_keys" => {
-                    foreign_keys = Some(Step::plain(sql, Some(line)))
+        match kind {
+            StatementKind::Empty => {}
+            StatementKind::Begin | StatementKind::Commit => is_open = kind == StatementKind::Begin,
+            StatementKind::Pragma => match pragma(&sql) {
+                (name, Some(value)) if name == "foreign_keys" => {
+                    foreign_keys.request(value, line)?
+                }
+                (name, Some(value))
+                    if name == "user_version" && value.parse() != Ok(versions.to) =>
+                {
+                    return Err(format!(
+                        "line {line}: this version differs from --to-version"
+                    ));
                 }
                 // Nobody would see the rows in which it reports violations.
                 (name, table) if name == "foreign_key_check" => {
                     let table = table.map(|it| format!("('{}')", it.replace('\'', "''")));
                     let rows = format!("pragma_{name}{}", table.unwrap_or_default());
-                    steps.push(Step::check(&rows, Some(line), "rows violate a foreign key"));
+                    steps.push(Step::check(&rows, Some(line), VIOLATED));
                 }
                 _ => steps.push(Step::plain(sql, Some(line))),
             },
-            (_, Some(line)) => {
-                return Err(format!(
-                    "line {line}: PRAGMA foreign_keys has no effect in the middle of a \
-                     transaction; move it to the start or the end of the script"
-                ));
-            }
-            (_, None) => {
-                has_begun = true;
+            _ => {
+                foreign_keys.observe(&sql, line);
                 steps.push(Step::plain(sql, Some(line)));
             }
         }
+    }
+    if foreign_keys.needs_final_check() {
+        steps.push(Step::check("pragma_foreign_key_check", None, VIOLATED));
     }
     match (is_open, steps.len()) {
         (true, _) => return Err("the script has a BEGIN without a COMMIT".to_owned()),
@@ -120,7 +143,9 @@ pub(super) fn read(script: impl Read, versions: Versions) -> Result<Vec<Step>, S
         )),
     }
     // The node applies that pragma before the BEGIN only if it comes first.
-    Ok(foreign_keys.into_iter().chain(steps).collect())
+    let setting = foreign_keys.setting()?;
+    let first = setting.map(|it| Step::plain(format!("PRAGMA foreign_keys = {it}"), None));
+    Ok(first.into_iter().chain(steps).collect())
 }
 
 #[cfg(test)]
@@ -136,12 +161,43 @@ mod tests {
             ("BEGIN; DROP TABLE t;", "without a COMMIT"),
             ("DROP TABLE t;\nROLLBACK", "line 2: a migration can't"),
             (
-                "SELECT 1;\nPRAGMA main.\"Foreign_Keys\"(0);\nDROP TABLE t",
-                "line 2: PRAGMA",
+                "PRAGMA foreign_keys=1;\nDELETE FROM t; PRAGMA main.[Foreign_Keys](0); SELECT 1",
+                "line 2: this statement needs",
             ),
+            ("PRAGMA foreign_keys=of", "ON or OFF"),
+            ("PRAGMA user_version=7", "differs"),
+            ("SELECT 1;\r\n-- migrate:down\r\n", "line 2: this section"),
+            ("SELECT 1;\n-- +goose Down\n", "line 2: this section"),
+            ("SELECT 1;\n-- Down", "line 2: this section"),
         ] {
             let why = read(script.as_bytes(), VERSIONS).err().unwrap();
             assert!(why.contains(error), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_rebuild_keeps_the_rows_that_refer_to_the_table() {
+        let (on, off) = ("PRAGMA foreign_keys=ON;", "PRAGMA foreign_keys=OFF;");
+        let rebuild = "CREATE TABLE n(id PRIMARY KEY); INSERT INTO n SELECT * FROM p;
+            DROP TABLE `P`; ALTER TABLE n RENAME TO p;";
+        let again = "DROP TABLE p; CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES (1)";
+        for (script, expected) in [
+            (rebuild.to_owned(), Some(1)),
+            (again.to_owned(), Some(1)),
+            (format!("{off}{on}{rebuild}"), Some(1)),
+            (format!("SELECT 1;{off}{rebuild}{on}{rebuild}"), Some(1)),
+            (format!("{rebuild}{on} INSERT INTO c VALUES (2)"), None),
+            (format!("{on} DELETE FROM p;{off}"), Some(0)),
+        ] {
+            let sqlite = rusqlite::Connection::open_in_memory().unwrap();
+            let schema = "PRAGMA foreign_keys=ON; CREATE TABLE p(id PRIMARY KEY);
+                CREATE TABLE c(p REFERENCES p ON DELETE CASCADE);
+                INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)";
+            sqlite.execute_batch(schema).unwrap();
+            let run = |it: &Step| sqlite.prepare(&it.sql).unwrap().raw_query().next().is_ok();
+            let is_done = read(script.as_bytes(), VERSIONS).unwrap().iter().all(run);
+            let rows = sqlite.query_row("SELECT count(*) FROM c", [], |row| row.get::<_, i32>(0));
+            assert_eq!(is_done.then_some(rows.unwrap()), expected, "{script}");
         }
     }
 
