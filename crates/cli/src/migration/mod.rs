@@ -127,9 +127,6 @@ impl Migration {
     }
 
     fn attempt(&self, client: &Client) -> Result<Done, Failure> {
-        if let Some(done) = self.check_version(client)? {
-            return Ok(done);
-        }
         let statements = self.steps.iter().map(|step| &*step.sql).collect();
         let results = send(client, "/db/request?transaction&timeout=10m", &statements)?;
         let mut errors = results
@@ -139,7 +136,7 @@ impl Migration {
         let Some((at, error)) = errors.find_map(|(at, error)| Some((at, error?))) else {
             return Ok(done(self.versions.to.into(), true));
         };
-        // Another client may have run the same migration meanwhile.
+        // The first step fails if the database has another version.
         let why = self
             .steps
             .get(at)

@@ -134,7 +134,11 @@ async fn scale_rows(
 ) -> Result<Vec<Row>, BenchError> {
     populate(bench, nodes, count).await?;
     let all = migrate(bench, nodes, "t*", 1).await?;
-    let tenth = migrate(bench, nodes, "t*0", 2).await?;
+    // Whether a checkpoint falls into such a short run is a matter of chance.
+    let mut tenth = 0.0;
+    for pattern in ["t*0", "t*1", "t*2"] {
+        tenth += migrate(bench, nodes, pattern, 2).await? / 3.0;
+    }
     checkpoint(nodes).await?;
     let row = |name, unit, value| Row::of(name, REPLICATED, unit, &[value]);
     let peak = nodes.peak_resident().and_then(|all| all.into_iter().max());
