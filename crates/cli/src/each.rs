@@ -3,13 +3,16 @@
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::files::Progress;
+use crate::signals::{INTERRUPTED, Signals};
 use crate::terminal;
 use clap::Args;
 use serde_json::{Value, json};
 use sqlrep_access::matches_any;
 use sqlrep_env::Lock;
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::io::IsTerminal;
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 
 const HEADING: &str = "Many databases";
 
@@ -43,6 +46,7 @@ pub(crate) struct Selection {
     client: Client,
     pub(crate) names: Vec<String>,
     jobs: u8,
+    is_interrupted: Arc<AtomicBool>,
 }
 
 impl Each {
@@ -65,7 +69,12 @@ impl Each {
             serde_json::from_value(list.get_mut("names").map(Value::take).unwrap_or_default());
         let mut names: Vec<String> =
             names.map_err(|error| ClientError::Malformed(error.to_string()).to_string())?;
-        let mut patterns = self.patterns.chunks(1).chain(self.except.chunks(1));
+        // Every cluster has the default database, even if this user can't see it.
+        let except = self
+            .except
+            .chunks(1)
+            .filter(|one| one[0] != DEFAULT_DATABASE);
+        let mut patterns = self.patterns.chunks(1).chain(except);
         if let Some([unused]) =
             patterns.find(|one| !names.iter().any(|name| matches_any(one, name)))
         {
@@ -82,11 +91,35 @@ impl Each {
             client,
             names,
             jobs: self.jobs,
+            is_interrupted: Arc::default(),
         })
     }
 }
 
 impl Selection {
+    /// Makes Ctrl-C wait for the databases that have begun, so that their results are printed.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the command never runs in a simulation"
+    )]
+    pub(crate) fn finish_on_signal(&self) -> std::io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let mut signals = runtime.block_on(async { Signals::listen() })?;
+        let is_interrupted = self.is_interrupted.clone();
+        let listen = async move {
+            signals.stop().await;
+            is_interrupted.store(true, Ordering::Relaxed);
+            terminal::note("finishing the databases that have begun; press Ctrl-C again to exit\n");
+            signals.stop().await;
+            std::process::exit(INTERRUPTED);
+        };
+        std::thread::Builder::new()
+            .spawn(move || runtime.block_on(listen))
+            .map(drop)
+    }
+
     /// Runs `work` for every database, and passes the results to `report` as they arrive. Fails if
     /// any database has failed. An error of `report` stops the run.
     pub(crate) fn run<T: Send>(
@@ -95,7 +128,8 @@ impl Selection {
         mut report: impl FnMut(&str, Result<T, String>) -> Result<(), String>,
     ) -> Result<(), String> {
         let (pending, total, mut failed) = (Lock::new(self.names.iter()), self.names.len(), 0);
-        let (next, work) = (|| pending.lock().next(), &work);
+        let is_running = || !self.is_interrupted.load(Ordering::Relaxed);
+        let (next, work) = (|| is_running().then(|| pending.lock().next())?, &work);
         std::thread::scope(|scope| {
             let (sender, results) = mpsc::sync_channel(self.jobs.into());
             for sender in vec![sender; self.jobs.into()] {
@@ -117,9 +151,13 @@ impl Selection {
                 report(name, result).inspect(|()| progress.add(1))
             })
         })?;
-        match failed {
-            0 => Ok(()),
-            _ => Err(format!("{failed} of {total} databases failed")),
+        let skipped = pending.lock().len();
+        match (failed, skipped) {
+            (0, 0) => Ok(()),
+            (_, 0) => Err(format!("{failed} of {total} databases failed")),
+            _ => Err(format!(
+                "interrupted: {skipped} of {total} databases were skipped, and {failed} failed"
+            )),
         }
     }
 
@@ -143,7 +181,12 @@ impl Selection {
                 terminal::clear_transient_note();
             }
             terminal::out(&line).map_err(|error| format!("failed to print the results: {error}"))
-        })
+        })?;
+        terminal::note(&format!(
+            "{0} of {0} databases succeeded\n",
+            self.names.len()
+        ));
+        Ok(())
     }
 }
 

@@ -58,6 +58,11 @@ pub(crate) struct RewindArguments {
 
 /// Runs `sqlrep rewind`.
 pub(crate) fn run(arguments: &RewindArguments) -> Exit {
+    if let Some(time) = arguments.to.filter(|time| *time > Timestamp::now()) {
+        terminal::note(&format!(
+            "warning: {time} is in the future, so nothing is undone; check the time zone\n"
+        ));
+    }
     match arguments.node.client() {
         Ok(client) if arguments.each.is_given() => {
             exit_code(rewind_each(client.unlimited(), arguments))
@@ -80,6 +85,8 @@ fn rewind_each(client: Client, arguments: &RewindArguments) -> Result<(), String
             selection.names.len()
         ))?;
     }
+    let listening = selection.finish_on_signal();
+    listening.map_err(|error| format!("failed to handle Ctrl-C: {error}"))?;
     selection.run_and_print(arguments.json, |client, name| {
         let (txid, state) = plan(client, arguments, &format!("{name}: "))?;
         let json = send(client, &json!({ "txid": txid, "force": arguments.force }))?;

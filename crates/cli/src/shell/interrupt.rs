@@ -5,6 +5,7 @@
 
 use crate::activity::call;
 use crate::client::Client;
+use crate::signals::INTERRUPTED;
 use crate::status::text_at;
 use crate::terminal;
 use std::io;
@@ -12,9 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-
-/// The exit code that shells report for a process that Ctrl-C has ended.
-const INTERRUPTED: i32 = 130;
 
 /// The interval between attempts, and the number of attempts after which the user is informed. The
 /// statement may not have reached the node yet.

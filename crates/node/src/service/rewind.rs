@@ -75,7 +75,13 @@ impl Rewind<'_> {
                 true => Box::pin(self.load_state(&store, plan, Writes::Discard, wait_max)).await?,
                 false => Box::pin(self.load_on_leader(&store, plan, wait_max)).await?,
             };
-            tracing::warn!(restored = %Txid(rewound.txid), %replaced, "rewound the database");
+            let member = &self.database.member;
+            let row = member.catalog().borrow().get(member.binding().id).cloned();
+            let database = row
+                .as_ref()
+                .map_or(DatabaseId::DEFAULT_NAME, |row| &row.name);
+            let restored = Txid(rewound.txid);
+            tracing::warn!(database, %restored, %replaced, "rewound the database");
             rewound.replaced = Some((index, replaced.0));
         }
         Ok(rewound)

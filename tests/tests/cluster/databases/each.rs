@@ -2,8 +2,12 @@
 
 use super::{command, create, fail, succeed, sum, write, write_with};
 use crate::cluster::Cluster;
+use crate::command::program;
 use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 const NAMES: [&str; 3] = ["t*", "t.sql", "t1"];
 
@@ -145,6 +149,37 @@ fn databases_are_exported_and_rewound() {
         (out.matches("replaced_txid").count(), sums(node)),
         (3, [1, 2, 3])
     );
+}
+
+#[test]
+fn an_interrupted_rewind_prints_how_to_undo_each_database_that_it_changed() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start(&[&format!("--backup={}", directory.path().display())]);
+    let node = &cluster.nodes[0];
+    for sql in ["CREATE TABLE u (y)", "CREATE TABLE v (y)"] {
+        write_with(node, "other", "durable=backup", sql);
+    }
+    let to = format!("--to={}", jiff::Timestamp::now());
+    succeed(node, &["shell", "--each=t*", "-cDELETE FROM t"]);
+    let mut rewind = program()
+        .args([
+            "rewind",
+            "--each=t*",
+            &to,
+            "--yes",
+            "--jobs=1",
+            "--addr",
+            &node.http,
+        ])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(rewind.stdout.take().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().contains("undoes this"));
+    kill_process(Pid::from_child(&rewind), Signal::INT).unwrap();
+    let printed = 1 + lines.count();
+    assert_eq!(rewind.wait().unwrap().code(), Some((printed < 3).into()));
+    assert_eq!(sums(node).iter().filter(|sum| **sum > 0).count(), printed);
 }
 
 test_in_both_modes!(
