@@ -271,7 +271,8 @@ impl<M: StateMachine> Member<M> {
     }
 
     /// Finishes a load of `parts` parts. All nodes replace their state at the returned entry. Other
-    /// requests wait in the meantime, and an open transaction on the writer is rolled back.
+    /// requests wait in the meantime, and an open transaction on the writer is rolled back. With 0
+    /// parts, the load is discarded.
     ///
     /// # Errors
     ///

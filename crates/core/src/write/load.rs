@@ -104,6 +104,11 @@ impl<M: StateMachine> Writes<M> {
         {
             return Ok(at); // An earlier attempt succeeded, but its response was lost.
         }
+        if parts == 0 {
+            self.propose_internal(Content::Replace { load, parts }, &[])
+                .await?;
+            return Err(load_aborted());
+        }
         let checked = self
             .raft
             .shared

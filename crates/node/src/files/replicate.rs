@@ -109,6 +109,7 @@ pub(super) fn step_result(response: Result<PeerResponse, PeerError>, is_last: bo
 }
 
 /// Sends database files through the log.
+#[derive(Clone)]
 pub(crate) struct Replicator {
     peers: Peers,
     settings: SharedSettings,
@@ -234,9 +235,7 @@ impl Replicator {
         }
         let reader = Actor::start(&*self.env.executor, "load", 1, chunks);
         loop {
-            let load = self.env.entropy.next();
-            let _progress = ResetProgress(self);
-            match self.attempt(&reader, load, base).await? {
+            match self.attempt(&reader, base).await? {
                 Some(at) => return Ok(at),
                 None if Instant::now() >= until => {
                     return Err(failed(
@@ -251,9 +250,13 @@ impl Replicator {
     async fn attempt(
         &self,
         reader: &Actor<DatabaseChunks>,
-        load: u64,
         base: Option<u64>,
     ) -> Result<Option<EntryId>, FileError> {
+        let load = self.env.entropy.next();
+        let mut sending = Sending {
+            replicator: self,
+            staged: None,
+        };
         on(reader, |chunks| {
             chunks.rewind();
             Ok(())
@@ -277,8 +280,10 @@ impl Replicator {
             if stepped?.is_none() {
                 return Ok(None);
             }
+            sending.staged = Some(load);
             part = next?;
         }
+        sending.staged = None;
         let Some(Done(at)) = self.step(&LoadStep::End { load, parts }).await? else {
             return Ok(None);
         };
@@ -287,12 +292,29 @@ impl Replicator {
     }
 }
 
-/// Clears the progress when an attempt ends, even if the load is cancelled.
-struct ResetProgress<'a>(&'a Replicator);
+/// Cleans up when an attempt ends, even if the load is cancelled.
+struct Sending<'a> {
+    replicator: &'a Replicator,
+    /// The load, between its first part and its last step. Other loads wait for it.
+    staged: Option<u64>,
+}
 
-impl Drop for ResetProgress<'_> {
+impl Drop for Sending<'_> {
     fn drop(&mut self) {
-        self.0.set_progress(0, 0);
+        self.replicator.set_progress(0, 0);
+        let (Some(load), Ok(runtime)) = (self.staged, tokio::runtime::Handle::try_current()) else {
+            return;
+        };
+        let replicator = self.replicator.clone();
+        runtime.spawn(async move {
+            // If this fails, the leader discards the parts after a timeout.
+            if let Ok(leader) = replicator.peers.member.leader(Duration::ZERO).await {
+                let result = replicator
+                    .load_at(leader, LoadStep::End { load, parts: 0 })
+                    .await;
+                tracing::debug!(?result, "withdrew a load");
+            }
+        });
     }
 }
 

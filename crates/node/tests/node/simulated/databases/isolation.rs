@@ -1,15 +1,15 @@
 //! What one busy database, or many, can take from the others.
 
-use super::{catalog, fill, insert, open, start, try_write};
+use super::{catalog, fill, insert, open, start, sum, try_write};
 use crate::simulated::mode::test_in_both_modes;
-use crate::simulated::sessions::leader;
+use crate::simulated::sessions::{leader, metric};
 use crate::simulated::world::{World, simulated};
 use futures_util::future::join_all;
 use sqlrep_node::SESSIONS_MAX;
 use sqlrep_service::{SessionError, SessionOptions};
 use sqlrep_sql::Begin;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 fn sessions_of_one_database_leave_room_for_another() {
     simulated(async || {
@@ -81,7 +81,59 @@ fn forks_and_loads_wait_for_checkpoints() {
     });
 }
 
+fn a_cancelled_load_does_not_delay_the_next() {
+    simulated(async || {
+        let mut world = World::new(4);
+        let nodes = start(&mut world, &["large"]).await;
+        fill(&nodes[0], "large", 90).await;
+        for (at, node) in nodes.iter().enumerate() {
+            let (cancelled, next) = (format!("cancelled{at}"), format!("next{at}"));
+            let is_sending = async {
+                while metric(node, "load_replicated_pages") < 1.0 {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let catalog = catalog(node);
+            tokio::select! {
+                biased;
+                () = is_sending => {}
+                _ = catalog.fork("large", &cancelled) => panic!("the load wasn't seen"),
+            }
+            let forked = timeout(Duration::from_secs(4), catalog.fork("large", &next)).await;
+            forked.unwrap().unwrap();
+        }
+    });
+}
+
+fn no_write_is_lost_when_writers_are_closed_to_save_memory() {
+    simulated(async || {
+        let mut world = World::new(5);
+        world.configure = |_, options| options.sql_memory_bytes_max = 8 << 20;
+        let names = Vec::from_iter((0..24).map(|at| format!("d{at}")));
+        let nodes = start(
+            &mut world,
+            &Vec::from_iter(names.iter().map(String::as_str)),
+        )
+        .await;
+        join_all(names.iter().map(async |name| {
+            fill(&nodes[0], name, 5).await;
+            join_all(
+                nodes
+                    .iter()
+                    .cycle()
+                    .take(9)
+                    .map(|node| insert(node, name, 1)),
+            )
+            .await;
+            assert_eq!(sum(&nodes, name).await, 14);
+        }))
+        .await;
+    });
+}
+
 test_in_both_modes!(
+    a_cancelled_load_does_not_delay_the_next,
+    no_write_is_lost_when_writers_are_closed_to_save_memory,
     forks_and_loads_wait_for_checkpoints,
     sessions_of_one_database_leave_room_for_another,
     a_waiting_forwarded_write_leaves_room_for_another_database,
