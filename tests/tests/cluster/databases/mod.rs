@@ -7,6 +7,7 @@ mod features;
 mod mirrors;
 mod monitoring;
 mod released;
+mod resources;
 mod upgrade;
 
 use crate::command::{Run, sqlrep};
