@@ -18,26 +18,50 @@ pub type EncodeTable = Arc<dyn Fn() -> TableChunks + Send + Sync>;
 /// Consecutive entries without keys share one table, and a state machine encodes the table only
 /// when it writes or sends the state that the table belongs to (safety rule 5: versioned metadata).
 #[derive(Clone, Default)]
-pub struct KeyTable(Option<EncodeTable>);
+pub struct KeyTable {
+    head: Option<EncodeTable>,
+    tail: Option<EncodeTable>,
+}
 
 impl KeyTable {
     /// Creates a table that is encoded by `encode`, or an empty table for `None`.
     #[must_use]
     pub fn new(encode: Option<EncodeTable>) -> Self {
-        Self(encode)
+        Self {
+            head: encode,
+            tail: None,
+        }
+    }
+
+    /// Appends the cluster's users, which [`encoder`](Self::encoder) omits. They rarely change, so
+    /// a state machine can store them separately.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tail(self, tail: Option<&EncodeTable>) -> Self {
+        Self {
+            tail: tail.cloned(),
+            ..self
+        }
+    }
+
+    /// See [`with_tail`](Self::with_tail).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tail(&self) -> Option<&EncodeTable> {
+        self.tail.as_ref()
     }
 
     /// Returns the encoding function, or `None` if the table is empty.
     #[must_use]
     pub fn encoder(&self) -> Option<&EncodeTable> {
-        self.0.as_ref()
+        self.head.as_ref()
     }
 
     /// Returns the encoded table. An empty table is encoded as zero bytes.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         let mut all = BytesMut::new();
-        if let Some(encode) = &self.0 {
+        for encode in self.head.iter().chain(&self.tail) {
             encode().for_each(|chunk| all.extend(chunk));
         }
         all.freeze()
@@ -46,10 +70,12 @@ impl KeyTable {
 
 impl PartialEq for KeyTable {
     fn eq(&self, other: &Self) -> bool {
-        let shared = match (&self.0, &other.0) {
-            (Some(one), Some(two)) => Arc::ptr_eq(one, two),
-            (one, two) => one.is_none() && two.is_none(),
-        };
+        let shared = [(&self.head, &other.head), (&self.tail, &other.tail)]
+            .iter()
+            .all(|pair| match pair {
+                (Some(one), Some(two)) => Arc::ptr_eq(one, two),
+                (one, two) => one.is_none() && two.is_none(),
+            });
         shared || self.bytes() == other.bytes()
     }
 }
@@ -58,7 +84,7 @@ impl Eq for KeyTable {}
 
 impl fmt::Debug for KeyTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let content = if self.0.is_some() { "…" } else { "" };
+        let content = if self.head.is_some() { "…" } else { "" };
         write!(f, "KeyTable({content})")
     }
 }

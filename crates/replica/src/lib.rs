@@ -99,7 +99,7 @@ pub fn position(id: EntryId) -> Position {
 /// Converts `core`'s idempotency key table into the store's representation. The two representations
 /// share one encoder, so no data is copied.
 pub(crate) fn table(keys: &KeyTable) -> Table {
-    Table::new(keys.encoder().cloned())
+    Table::new(keys.encoder().cloned()).with_tail(keys.tail())
 }
 
 /// Converts an applied state of the store into `core`'s representation.
@@ -107,7 +107,7 @@ pub(crate) fn entry_end(end: &sqlrep_store::EntryEnd) -> AppliedState {
     AppliedState {
         id: end.position.map(entry_id),
         side: end.side.core.clone(),
-        keys: KeyTable::new(end.side.table.encoder().cloned()),
+        keys: KeyTable::new(end.side.table.encoder().cloned()).with_tail(end.side.table.tail()),
     }
 }
 

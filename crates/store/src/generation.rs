@@ -97,6 +97,7 @@ pub(crate) struct State {
     pub(crate) durable: Arc<EntryEnd>,
     pub(crate) table: Option<TableFile>,
     pub(crate) manifest: Option<TableFile>,
+    pub(crate) tail: Option<TableFile>,
     pub(crate) history: History,
     /// Number of applied states since the durable position.
     pub(crate) entries: u64,
@@ -166,6 +167,7 @@ impl Generation {
             durable: end,
             table: record.table,
             manifest: record.manifest,
+            tail: record.tail,
             history,
             entries: 0,
             target: None,
@@ -621,7 +623,7 @@ impl Generation {
     pub(crate) fn record(
         &self,
         end: &EntryEnd,
-        [table, manifest]: [Option<TableFile>; 2],
+        [table, tail, manifest]: [Option<TableFile>; 3],
     ) -> Record {
         Record {
             generation: self.number,
@@ -636,6 +638,7 @@ impl Generation {
             },
             table,
             manifest,
+            tail,
         }
     }
 }

@@ -95,8 +95,8 @@ impl Inspection {
             }
             _ => Vec::new(),
         };
-        if let Err(error) = table::read(disk, &at, table::KEYS, record.table) {
-            self.errors.push(error);
+        for (kind, file) in [(table::KEYS, record.table), (table::TAIL, record.tail)] {
+            self.errors.extend(table::read(disk, &at, kind, file).err());
         }
         if let Some(base) = base {
             self.compare(&record, &*base, &hashes)?;

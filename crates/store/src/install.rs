@@ -10,7 +10,7 @@ use crate::current::generation_dir;
 use crate::generation::numbers;
 use crate::position::{METADATA_BYTES_MAX, Record, SLOTS};
 use crate::slots::Slots;
-use crate::table::{self, KEYS, MANIFEST};
+use crate::table::{self, KEYS, MANIFEST, TAIL};
 use crate::tenants::{self, Row, Rows, TenantFiles, TenantState, manifest};
 use crate::{Checksum, Metadata, PageCount, PageNumber, PageSize, Position, StoreError, page_hash};
 use sqlrep_disk::{Disk, File, OpenMode};
@@ -144,6 +144,7 @@ impl Installer {
             side: end.side,
             table: None,
             manifest: None,
+            tail: None,
         };
         Self {
             disk,
@@ -365,7 +366,9 @@ impl Installer {
             return Ok(disk.sync_dir(tenants::DIRECTORY)?);
         };
         let index = record.position.map_or(0, |position| position.index);
-        record.table = table::write(disk, directory, KEYS, index, &record.side.table)?;
+        let [keys, tail] = record.side.table.parts();
+        record.table = table::write(disk, directory, KEYS, index, &keys)?;
+        record.tail = table::write(disk, directory, TAIL, index, &tail)?;
         if let Some(rows) = tenants.as_ref().filter(|rows| !rows.is_empty()) {
             disk.sync_dir(tenants::DIRECTORY)?;
             let rows = manifest::encode(rows, BTreeMap::new());

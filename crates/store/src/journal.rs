@@ -271,6 +271,7 @@ mod tests {
             side: Metadata::default(),
             table: None,
             manifest: None,
+            tail: None,
         };
         let header = JournalHeader {
             from: Some(Position { term: 3, index: 4 }),

@@ -10,7 +10,7 @@ use crate::journal::{JournalReader, JournalStatus};
 use crate::memory::Memory;
 use crate::position::{Record, SLOTS};
 use crate::slots::Slots;
-use crate::table::{self, KEYS, MANIFEST};
+use crate::table::{self, KEYS, MANIFEST, TAIL};
 use crate::tenants::{self, manifest};
 use crate::{Checksum, Metadata, Options, PageCount, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
@@ -77,6 +77,7 @@ fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreEr
         side: Metadata::default(),
         table: None,
         manifest: None,
+        tail: None,
     };
     create_files(disk, &record)?;
     current.switch(FIRST)?;
@@ -173,7 +174,9 @@ pub(crate) fn open_generation(
     let base = disk.open(&format!("{at}/main.db"), OpenMode::Existing)?;
     let sums_file = disk.open(&format!("{at}/main.sums"), OpenMode::Existing)?;
     recover(disk, &at, &mut record, &mut slots, (&*base, &*sums_file))?;
-    record.side.table = table::read(disk, &at, KEYS, record.table)?;
+    let tail = table::read(disk, &at, TAIL, record.tail)?;
+    record.side.table = table::read(disk, &at, KEYS, record.table)?.with_tail(tail.encoder());
+    table::remove_others(disk, &at, TAIL, record.tail)?;
     table::remove_others(disk, &at, KEYS, record.table)?;
     table::remove_others(disk, &at, MANIFEST, record.manifest)?;
     let sums = check_sums(&format!("{at}/main"), &record, &*base, &*sums_file)?;

@@ -7,7 +7,7 @@
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 8 | generation |
-//! | 8 | 1 | flags: 1 if an entry was applied, plus 2 with `main.keys.*`, plus 4 with `main.tenants.*` |
+//! | 8 | 1 | flags: 1 if an entry was applied, plus 2 with `main.keys.*`, plus 4 with `main.tenants.*`, plus 8 with `main.users.*` |
 //! | 9 | 8 | term of the entry |
 //! | 17 | 8 | index of the entry |
 //! | 25 | 4 | page size in bytes |
@@ -17,6 +17,7 @@
 //! | 45 | 4 | length of the mode's metadata |
 //! | 49 | 24 | only with flag 2: the file's index, length and xxh3, 8 bytes each |
 //! | | 24 | only with flag 4: the same fields for `main.tenants.*` |
+//! | | 24 | only with flag 8: the same fields for `main.users.*` |
 //! | | n | both parts of the metadata |
 
 use crate::slots::SlotKind;
@@ -37,10 +38,11 @@ const TABLE_BYTES: usize = 24;
 const APPLIED: u8 = 1;
 const TABLE: u8 = 2;
 const MANIFEST: u8 = 4;
+const TAIL: u8 = 8;
 
 /// Maximum combined size of both parts of the metadata.
 pub(crate) const METADATA_BYTES_MAX: usize =
-    SLOTS.body_bytes_max() - HEADER_BYTES - 2 * TABLE_BYTES;
+    SLOTS.body_bytes_max() - HEADER_BYTES - 3 * TABLE_BYTES;
 
 /// The contents of `main.position`, which describe `main.db`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +58,8 @@ pub(crate) struct Record {
     pub(crate) table: Option<TableFile>,
     /// The file that lists the tenants, if there are any.
     pub(crate) manifest: Option<TableFile>,
+    /// The file with the tail of the key table.
+    pub(crate) tail: Option<TableFile>,
 }
 
 impl Record {
@@ -68,7 +72,9 @@ impl Record {
         out.extend(self.generation.to_le_bytes());
         let applied = if self.position.is_some() { APPLIED } else { 0 };
         let (table, manifest) = (self.table.map(|_| TABLE), self.manifest.map(|_| MANIFEST));
-        out.push(applied | table.unwrap_or(0) | manifest.unwrap_or(0));
+        out.push(
+            applied | table.unwrap_or(0) | manifest.unwrap_or(0) | self.tail.map_or(0, |_| TAIL),
+        );
         out.extend(position.term.to_le_bytes());
         out.extend(position.index.to_le_bytes());
         out.extend(self.page_size.bytes().to_le_bytes());
@@ -76,7 +82,7 @@ impl Record {
         out.extend(self.checksum.0.to_le_bytes());
         out.extend(length(&self.side.core).to_le_bytes());
         out.extend(length(&self.side.mode).to_le_bytes());
-        for file in self.table.iter().chain(&self.manifest) {
+        for file in self.table.iter().chain(&self.manifest).chain(&self.tail) {
             out.extend(file.index.to_le_bytes());
             out.extend(file.bytes.to_le_bytes());
             out.extend(file.hash.to_le_bytes());
@@ -110,7 +116,7 @@ impl Record {
                     .expect("the slice has 4 bytes"),
             )
         };
-        if header[8] & !(APPLIED | TABLE | MANIFEST) != 0 {
+        if header[8] & !(APPLIED | TABLE | MANIFEST | TAIL) != 0 {
             return Err(corrupt(
                 "the record has unknown flags, possibly from another release",
             ));
@@ -121,6 +127,7 @@ impl Record {
         };
         let (table, sides) = file(TABLE, sides)?;
         let (manifest, sides) = file(MANIFEST, sides)?;
+        let (tail, sides) = file(TAIL, sides)?;
         let (core, mode) = (short(41) as usize, short(45) as usize);
         if core.checked_add(mode) != Some(sides.len()) {
             return Err(corrupt("the metadata doesn't match its recorded length"));
@@ -142,6 +149,7 @@ impl Record {
             },
             table,
             manifest,
+            tail,
         })
     }
 }
@@ -188,6 +196,7 @@ mod tests {
             },
             table: None,
             manifest: None,
+            tail: None,
         };
         let expected =
             b"\x02\0\0\0\0\0\0\0\x01\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\0\x10\0\0\x05\0\0\0\
@@ -205,6 +214,10 @@ mod tests {
         with_table.splice(73..73, *file);
         with_table[73] = 5;
         assert_eq!(record.encode(), with_table);
+        record.tail = record.table;
+        with_table[8] = 15;
+        with_table.splice(97..97, *file);
+        assert_eq!(record.encode(), with_table);
         assert_eq!((SLOTS.magic, SLOTS.slot_bytes), (*b"SRPO", 131_072));
     }
 
@@ -215,6 +228,7 @@ mod tests {
             generation: u64, applied: bool, term: u64, index: u64, power in 9u32..=16, pages: u32, checksum: u64, side in side(),
             file in proptest::option::of(any::<(u64, u64, u64)>()),
             manifest in proptest::option::of(any::<(u64, u64, u64)>()),
+            tail in proptest::option::of(any::<(u64, u64, u64)>()),
         ) {
             let record = Record {
                 generation,
@@ -225,6 +239,7 @@ mod tests {
                 side,
                 table: file.map(|(index, bytes, hash)| TableFile { index, bytes, hash }),
                 manifest: manifest.map(|(index, bytes, hash)| TableFile { index, bytes, hash }),
+                tail: tail.map(|(index, bytes, hash)| TableFile { index, bytes, hash }),
             };
             prop_assert_eq!(Record::decode(&record.encode(), "f").unwrap(), record);
         }

@@ -14,6 +14,9 @@
 //! The position record holds the file's index, length and xxh3 hash. If the table is empty, the
 //! record refers to no file.
 //!
+//! A table can end with a *tail* that rarely changes. It is stored in `main.users.<index>`, with
+//! the magic `SRUSERTB`, so that a checkpoint doesn't rewrite it together with the keys.
+//!
 //! **Crash safety.** A table file and its name are durable before the journal that refers to it is
 //! started. The previous file is removed only after the position refers to the new one. Whichever
 //! position a restart recovers, its table file therefore exists. Any other `main.keys.*` file is a
@@ -46,6 +49,11 @@ pub(crate) const KEYS: Kind = Kind {
     magic: *b"SRKEYSTB",
 };
 
+pub(crate) const TAIL: Kind = Kind {
+    prefix: "main.users.",
+    magic: *b"SRUSERTB",
+};
+
 /// The list of tenants (module `tenants::manifest`), which is stored like the keys.
 pub(crate) const MANIFEST: Kind = Kind {
     prefix: "main.tenants.",
@@ -60,13 +68,41 @@ pub type EncodeTable = Arc<dyn Fn() -> TableChunks + Send + Sync>;
 
 /// A lazily encoded table. The default is the empty table.
 #[derive(Clone, Default)]
-pub struct Table(Option<EncodeTable>);
+pub struct Table {
+    head: Option<EncodeTable>,
+    tail: Option<EncodeTable>,
+}
 
 impl Table {
     /// Creates a table that `encode` produces, or the empty table for `None`.
     #[must_use]
     pub fn new(encode: Option<EncodeTable>) -> Self {
-        Self(encode)
+        Self {
+            head: encode,
+            tail: None,
+        }
+    }
+
+    /// Appends a part that rarely changes, and that [`encoder`](Self::encoder) omits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tail(self, tail: Option<&EncodeTable>) -> Self {
+        Self {
+            tail: tail.cloned(),
+            ..self
+        }
+    }
+
+    /// See [`with_tail`](Self::with_tail).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tail(&self) -> Option<&EncodeTable> {
+        self.tail.as_ref()
+    }
+
+    /// Returns the contents of the files [`KEYS`] and [`TAIL`].
+    pub(crate) fn parts(&self) -> [Self; 2] {
+        [&self.head, &self.tail].map(|part| Self::new(part.clone()))
     }
 
     /// Creates a table from its encoded bytes.
@@ -75,7 +111,7 @@ impl Table {
         if bytes.is_empty() {
             return Self::default();
         }
-        Self(Some(Arc::new(move || {
+        Self::new(Some(Arc::new(move || {
             Box::new(std::iter::once(bytes.clone()))
         })))
     }
@@ -83,16 +119,14 @@ impl Table {
     /// Returns the encoding function, or `None` if the table is empty.
     #[must_use]
     pub fn encoder(&self) -> Option<&EncodeTable> {
-        self.0.as_ref()
+        self.head.as_ref()
     }
 
     /// Encodes the table in chunks.
     #[must_use]
     pub fn chunks(&self) -> TableChunks {
-        match &self.0 {
-            Some(encode) => encode(),
-            None => Box::new(std::iter::empty()),
-        }
+        let parts = self.head.clone().into_iter().chain(self.tail.clone());
+        Box::new(parts.flat_map(|encode| encode()))
     }
 
     /// Encodes the table into one buffer.
@@ -105,11 +139,12 @@ impl Table {
 
     /// Returns whether the two tables are identical. Unlike `==`, this does not encode them.
     pub(crate) fn is(&self, other: &Self) -> bool {
-        match (&self.0, &other.0) {
-            (Some(one), Some(two)) => Arc::ptr_eq(one, two),
-            (None, None) => true,
-            _ => false,
-        }
+        [(&self.head, &other.head), (&self.tail, &other.tail)]
+            .iter()
+            .all(|pair| match pair {
+                (Some(one), Some(two)) => Arc::ptr_eq(one, two),
+                (one, two) => one.is_none() && two.is_none(),
+            })
     }
 }
 
@@ -123,7 +158,7 @@ impl Eq for Table {}
 
 impl fmt::Debug for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let chunks = if self.0.is_some() { "…" } else { "" };
+        let chunks = if self.head.is_some() { "…" } else { "" };
         write!(f, "Table({chunks})")
     }
 }

@@ -48,7 +48,7 @@ pub(crate) const SLICE_BYTES_MAX: usize = 1 << 20;
 const PARTS_PER_STEP: usize = 32;
 
 /// The table files that a position record can refer to.
-const KINDS: [table::Kind; 2] = [table::KEYS, table::MANIFEST];
+const KINDS: [table::Kind; 3] = [table::KEYS, table::TAIL, table::MANIFEST];
 
 /// The checkpoint status of a generation.
 pub(crate) enum CheckpointStatus {
@@ -67,7 +67,7 @@ pub(crate) struct CheckpointState {
     /// All tenants at the new position, or `None` if none has changed.
     rows: Option<Rows>,
     /// The new position's file of each of [`KINDS`], once it is written.
-    files: [Option<TableFile>; 2],
+    files: [Option<TableFile>; 3],
     phase: Phase,
     /// Number of dirty bytes when the checkpoint started.
     dirty_bytes: u64,
@@ -232,7 +232,7 @@ impl CheckpointState {
         Self {
             parts,
             rows,
-            files: [None; 2],
+            files: [None; 3],
             phase: Phase::Allocate { next: 0 },
             dirty_bytes: root.memory.dirty_bytes.load(Ordering::Relaxed),
             entries: root.state().entries,
@@ -315,7 +315,7 @@ impl CheckpointState {
         }
         self.files = {
             let state = root.state();
-            [state.table, state.manifest]
+            [state.table, state.tail, state.manifest]
         };
         // Leftovers must be gone before a new journal is created (safety rule 2: stale journals).
         clear(disk, &root.directory().path, self.files)?;
@@ -330,10 +330,10 @@ impl CheckpointState {
         from: usize,
     ) -> Result<(), StoreError> {
         for (which, kind) in KINDS.into_iter().enumerate().skip(from) {
-            let keys = &self.end().side.table;
-            let changed = match which {
-                0 => (!keys.is(&root.state().durable.side.table)).then(|| keys.clone()),
-                _ => (self.rows.as_ref()).map(|rows| manifest::encode(rows, self.journaled())),
+            let stored = root.state().durable.side.table.parts();
+            let changed = match self.end().side.table.parts().get(which) {
+                Some(part) => (!part.is(&stored[which])).then(|| part.clone()),
+                None => (self.rows.as_ref()).map(|rows| manifest::encode(rows, self.journaled())),
             };
             let Some(new) = changed else { continue };
             self.files[which] = None;
@@ -472,7 +472,7 @@ impl CheckpointState {
         }
         let mut state = root.state();
         state.durable = self.end().clone();
-        [state.table, state.manifest] = self.files;
+        [state.table, state.tail, state.manifest] = self.files;
         state.entries = state.entries.saturating_sub(self.entries);
         self.phase = Phase::Drop;
         Ok(())
@@ -485,7 +485,7 @@ fn page_count<'a>(parts: impl IntoIterator<Item = &'a Part>) -> u32 {
 }
 
 /// Durably removes the journal, and all table files except `kept`.
-fn clear(disk: &dyn Disk, directory: &str, kept: [Option<TableFile>; 2]) -> Result<(), StoreError> {
+fn clear(disk: &dyn Disk, directory: &str, kept: [Option<TableFile>; 3]) -> Result<(), StoreError> {
     disk.remove(&journal_path(directory))?;
     for (kind, file) in KINDS.into_iter().zip(kept) {
         table::remove_others(disk, directory, kind, file)?;

@@ -85,6 +85,7 @@ impl TenantState {
             },
             table: None,
             manifest: None,
+            tail: None,
         }
     }
 
