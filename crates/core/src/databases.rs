@@ -99,6 +99,19 @@ pub enum CatalogChange {
         /// The current time in Unix milliseconds.
         now_ms: u64,
     },
+    /// Adds, changes or removes users. Its result is the binding of the default database.
+    Users(Vec<UserChange>),
+}
+
+/// The replacement of a user's record. `None` stands for a user who doesn't exist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserChange {
+    /// The user's name.
+    pub name: String,
+    /// The record that the user must have.
+    pub from: Option<Bytes>,
+    /// The new record.
+    pub to: Option<Bytes>,
 }
 
 /// Maximum size of a database that one entry copies. All other databases wait meanwhile.
@@ -108,7 +121,7 @@ impl CatalogChange {
     /// Returns the databases whose bindings this change ends.
     pub(crate) fn targets(&self) -> Vec<Binding> {
         match self {
-            Self::Create { .. } | Self::Limit { .. } => Vec::new(),
+            Self::Create { .. } | Self::Limit { .. } | Self::Users(_) => Vec::new(),
             Self::Name { database, .. }
             | Self::Delete { database, .. }
             | Self::Purge { database } => vec![*database],
@@ -150,6 +163,9 @@ pub enum CatalogError {
     /// The change could not be replicated.
     #[error(transparent)]
     Write(#[from] WriteError),
+    /// A user doesn't have the expected record.
+    #[error("the user was changed at the same time; check the result, and try again")]
+    UserChanged,
 }
 
 impl CatalogError {

@@ -68,7 +68,7 @@ pub use cluster::{
 #[doc(hidden)]
 pub use databases::{
     Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, DatabaseSummary,
-    Databases, FORK_BYTES_MAX,
+    Databases, FORK_BYTES_MAX, UserChange,
 };
 #[allow(deprecated, reason = "the former names remain available")]
 pub use deprecated::{
@@ -91,7 +91,7 @@ pub use read::ReadPermit;
 pub use settings::Settings;
 pub use sqlrep_env::Retry;
 #[doc(hidden)]
-pub use state::Catalog;
+pub use state::{Catalog, UserRecords};
 pub use state::{Cluster, ClusterMember, IdempotencyKey, InvalidKey, KeyLimits};
 pub use state_machine::{
     Applied, AppliedState, CheckpointStep, Committed, Epoch, EpochEnd, EpochId, Interrupt,

@@ -253,6 +253,12 @@ pub trait Admin: Send + Sync {
         None
     }
 
+    /// Returns the replicated users, if this implementation has them.
+    #[doc(hidden)]
+    fn users(&self) -> Option<Arc<dyn crate::users::UserStore>> {
+        None
+    }
+
     /// Returns the further databases of the cluster, or `None` if this implementation has none.
     #[doc(hidden)]
     fn catalog(&self) -> Option<&dyn crate::catalog::Catalog> {

@@ -36,6 +36,8 @@ pub mod release;
 mod rewind;
 mod session;
 mod tasks;
+#[doc(hidden)]
+pub mod users;
 mod writer;
 
 pub use admin::{

@@ -18,6 +18,9 @@ pub struct Capabilities {
     /// Whether the node keeps the records of singletons, and fences their commits.
     #[doc(hidden)]
     pub singletons: bool,
+    /// Whether the node supports replicated users, and compares its secrets with other nodes.
+    #[doc(hidden)]
+    pub users: bool,
     /// The node's preference for being the leader.
     pub leader_priority: i32,
     /// The memory that the node can provide for a write.
@@ -46,6 +49,7 @@ impl Capabilities {
             vouchers: find("vouchers").is_some(),
             leases: find("leases").is_some(),
             singletons: find("singletons").is_some(),
+            users: find("users").is_some(),
             leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
             sql_memory_bytes: find("memory").and_then(|value| value.parse().ok()),
             rules: find("rules").and_then(|value| value.parse().ok()),
@@ -70,6 +74,7 @@ impl Capabilities {
             self.vouchers.then(|| "+vouchers".to_owned()),
             self.leases.then(|| "+leases".to_owned()),
             self.singletons.then(|| "+singletons".to_owned()),
+            self.users.then(|| "+users".to_owned()),
             (self.leader_priority != 0).then(|| format!("+priority.{}", self.leader_priority)),
             self.sql_memory_bytes
                 .map(|bytes| format!("+memory.{bytes}")),
@@ -93,6 +98,7 @@ mod tests {
             vouchers: true,
             leases: true,
             singletons: false,
+            users: false,
             leader_priority: -2,
             sql_memory_bytes: Some(32),
             rules: Some(8),
@@ -107,6 +113,7 @@ mod tests {
             "v1+seed",
             "v1+extensions",
             "v1+singletons",
+            "v1+users",
             "v1+loads+rules.4",
         ] {
             assert_eq!(Capabilities::decode(text).encode("v1", None), text);

@@ -187,6 +187,14 @@ impl<M: StateMachine> Member<M> {
         reason.or_else(|| trust.needs_replacement().then(differs))
     }
 
+    /// Returns whether this node is [caught up](Status::caught_up) and applies new entries, without
+    /// computing the full [`status`](Self::status).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeps_up(&self) -> bool {
+        self.inner.reads.is_caught_up() && self.inner.state.trust.borrow().applies()
+    }
+
     /// Returns this member's Raft role, without computing the full [`status`](Self::status).
     #[must_use]
     pub fn role(&self) -> Role {

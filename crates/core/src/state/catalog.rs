@@ -1,4 +1,4 @@
-//! The catalog: the names and the status of the further databases.
+//! The catalog: the names and the status of the further databases, and the users.
 //!
 //! The catalog is too large for the metadata, so it is stored after the idempotency keys, in the
 //! same table: the number of rows, and the rows in the order of their IDs. An empty catalog adds no
@@ -7,7 +7,7 @@
 //! Invariant: the outcome of a change depends only on the log.
 
 use crate::codec::{self, CodecError};
-use crate::state::Keys;
+use crate::state::{Keys, UserRecords};
 use crate::{
     Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, FORK_BYTES_MAX,
     KeyTable, LogIndex, StateMachine,
@@ -27,9 +27,16 @@ pub struct Catalog {
     live: RedBlackTreeMapSync<String, DatabaseId>,
     /// The deleted databases, by the time of their deletion.
     deleted: RedBlackTreeSetSync<(u64, DatabaseId)>,
+    users: UserRecords,
 }
 
 impl Catalog {
+    /// Returns the replicated users.
+    #[must_use]
+    pub const fn users(&self) -> &UserRecords {
+        &self.users
+    }
+
     /// Returns the live database with this name.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<&DatabaseRow> {
@@ -62,7 +69,7 @@ impl Catalog {
         self.rows.is_empty()
     }
 
-    /// Returns whether `other` is a clone of this catalog, in constant time.
+    /// Returns whether `other` has a clone of this catalog's databases, in constant time.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.rows.ptr_eq(&other.rows)
@@ -160,6 +167,7 @@ impl Catalog {
                     ..new
                 }
             }
+            CatalogChange::Users(all) => return self.users.apply(all).map(|()| Binding::default()),
             CatalogChange::Purge { database } => {
                 old(database)?;
                 self.remove(database.id);
@@ -217,20 +225,20 @@ impl Catalog {
 
     /// Returns `keys` and this catalog in the form that a state machine stores.
     pub(crate) fn table_with(&self, keys: &Keys) -> KeyTable {
-        if self.rows.is_empty() {
+        if self.rows.is_empty() && self.users.encoder().is_none() {
             return keys.shared();
         }
         let (keys, catalog) = (keys.clone(), self.clone());
         let encode = move || Box::new(keys.chunks().chain(catalog.clone().into_chunks())) as _;
-        KeyTable::new(Some(Arc::new(encode)))
+        KeyTable::new(Some(Arc::new(encode))).with_tail(self.users.encoder())
     }
 
     fn into_chunks(self) -> impl Iterator<Item = Bytes> + Send {
-        let mut start = Bound::Unbounded;
+        let (mut start, mut count) = (Bound::Unbounded, Some(self.rows.size() as u64));
         std::iter::from_fn(move || {
             let mut chunk = Vec::new();
-            if start == Bound::Unbounded {
-                codec::append(&mut chunk, &(self.rows.size() as u64));
+            if let Some(count) = count.take() {
+                codec::append(&mut chunk, &count);
             }
             for (id, row) in self.rows.range((start, Bound::Unbounded)).take(CHUNK_ROWS) {
                 codec::append(&mut chunk, row);
@@ -256,10 +264,8 @@ impl Catalog {
             catalog.insert(row);
             at += read;
         }
-        match bytes.len() - at {
-            0 => Ok(catalog),
-            left => Err(CodecError::Trailing(left)),
-        }
+        catalog.users = UserRecords::decode(&bytes[at..])?;
+        Ok(catalog)
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `loads` | replacing the state through the log |
 //! | `envelope`, `members`, `keys` | replicated metadata: cluster, membership, idempotency keys |
 //! | `catalog`, `tenants` | the further databases, and applying their entries |
+//! | `users` | the replicated users, which are part of the catalog |
 //! | `lookahead`, `early` | executing other databases' entries during a long one |
 //! | `writing` | the leader's state of each database that it is writing |
 //! | `in_flight` | proposed entries and their waiting clients |
@@ -44,6 +45,7 @@ mod retention;
 mod tenants;
 mod ticker;
 mod trust;
+mod users;
 mod writing;
 
 pub(crate) use applier::{Applier, ApplyWorker, Halt, Unapplied, apply_worker, split_off_term};
@@ -68,4 +70,5 @@ pub(crate) use retention::{Hold, Retention};
 pub(crate) use tenants::CutNeed;
 pub(crate) use ticker::Ticker;
 pub(crate) use trust::{Fault, Trust, TrustEvent};
+pub use users::UserRecords;
 pub(crate) use writing::{WriteState, Writing};

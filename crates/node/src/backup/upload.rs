@@ -9,7 +9,6 @@ use super::manager::BackupManager;
 use super::status::Progress;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN};
-use crate::settings::Phase;
 use sqlrep_backup::{BackupError, Compactor, Grant, Owner, Provenance, Txid, Writer, losses};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
@@ -42,8 +41,7 @@ impl BackupManager {
         loop {
             let was_empty = self.is_empty();
             let Err(error) = Box::pin(self.acquire_and_upload(&mut backoff)).await;
-            let is_loading = (self.settings.get().initial_data.as_ref())
-                .is_some_and(|record| record.phase == Phase::Pending);
+            let is_loading = self.settings.get().is_loading();
             let may_be_restoring =
                 is_new && (is_loading || backoff < RESTORE_GRACE) && !self.shared.has_owned();
             if !(may_be_restoring && matches!(error, BackupError::Taken { .. })) {

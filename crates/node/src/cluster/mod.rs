@@ -7,6 +7,7 @@ mod membership_watcher;
 mod probe;
 mod roles;
 mod settings_change;
+mod users;
 
 pub(crate) use checkpoint::checkpoint_all;
 pub(crate) use members::Members;
@@ -15,6 +16,7 @@ pub(crate) use membership_watcher::{MembershipWatcher, join_cluster};
 pub(crate) use probe::Probes;
 pub(crate) use roles::Roles;
 pub(crate) use settings_change::{SettingOptions, SettingsChanges};
+pub(crate) use users::ClusterUsers;
 
 use sqlrep_core::MemberError;
 use sqlrep_service::AdminError;

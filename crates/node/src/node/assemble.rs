@@ -4,7 +4,7 @@ use super::open::Opened;
 use crate::activity::Tracker;
 use crate::backup::Backups;
 use crate::changes::Feed;
-use crate::cluster::{Members, Probes, Roles, SettingsChanges};
+use crate::cluster::{ClusterUsers, Members, Probes, Roles, SettingsChanges};
 use crate::extensions::ExtensionState;
 use crate::files::{Downloads, ScratchSpace};
 use crate::initial_data::InitialState;
@@ -71,6 +71,11 @@ pub(super) fn node_service(
             },
             advertised: AdvertisedAddresses::new(options),
         },
+        users: Arc::new(ClusterUsers::new(
+            peers.clone(),
+            storage.settings.clone(),
+            was_member,
+        )),
         probes: Probes::new(peers.clone(), storage, gate, settings.clone()),
         database,
         peers,

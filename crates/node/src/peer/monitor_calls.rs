@@ -22,6 +22,8 @@ pub(crate) enum MonitorCall {
         by: Grouping,
         reset: bool,
     },
+    /// Waits briefly until the receiver has applied all committed entries.
+    CatchUp,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -31,6 +33,7 @@ pub(crate) enum MonitorResponse {
     Statistics(Vec<(String, StatementTotals)>),
     Problems(Vec<Problem>),
     LeaderStatus(Box<LeaderStatus>),
+    CaughtUp(bool),
 }
 
 /// One node's part of an activity. The client's node knows the user and the SQL, and the node that

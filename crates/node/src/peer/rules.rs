@@ -53,6 +53,9 @@ pub(crate) fn check_release(release: &str, settings: &StoredSettings) -> Result<
              the node"
         ));
     }
+    if settings.has_users && !peer.users {
+        return Err("the cluster has replicated users, which that release doesn't support; upgrade the node".to_owned());
+    }
     let rules = common_rules(peer);
     match settings.unsupported_switch(rules.unwrap_or(Rules::V1)) {
         Some(name) => Err(format!(
@@ -76,10 +79,35 @@ impl Peers {
         name: &str,
         wait_max: Duration,
     ) -> Result<(), String> {
+        self.check_all_members(name, wait_max, |_, rules| rules >= switch_rules(name))
+            .await
+    }
+
+    /// Fails unless every member is known to support replicated users.
+    pub(crate) async fn check_members_support_users(
+        &self,
+        wait_max: Duration,
+    ) -> Result<(), String> {
+        self.check_all_members("the users", wait_max, |node, _| self.supports_users(node))
+            .await
+    }
+
+    /// Returns whether `node` announced [`Capabilities::users`] in its last handshake.
+    pub(crate) fn supports_users(&self, node: NodeId) -> bool {
+        let tcp = self.tcp.as_ref().filter(|_| node != self.node);
+        tcp.is_none_or(|tcp| tcp.capabilities_of(node).is_some_and(|peer| peer.users))
+    }
+
+    async fn check_all_members(
+        &self,
+        name: &str,
+        wait_max: Duration,
+        has_support: impl Fn(NodeId, Rules) -> bool + Copy,
+    ) -> Result<(), String> {
         let cluster = self.member.membership().borrow().clone();
         let checks = cluster.members.keys().map(|node| async move {
             let problem = match self.rules_of_member(*node, wait_max).await {
-                Some(rules) if rules >= switch_rules(name) => return Ok(()),
+                Some(rules) if has_support(*node, rules) => return Ok(()),
                 Some(_) => "runs an earlier release; upgrade it first",
                 None => "is unreachable, and its release is unknown; start or remove it first",
             };

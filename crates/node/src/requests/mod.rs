@@ -5,6 +5,6 @@ mod gate;
 mod queries;
 mod writes;
 
-pub(crate) use gate::Gate;
+pub(crate) use gate::{Closed, Gate};
 pub(crate) use queries::{Queries, handle_read_failure};
 pub(crate) use writes::Writes;

@@ -6,7 +6,7 @@ use super::problems::Problems;
 use super::rewind::Rewind;
 use super::status::{NodeInfo, service_role};
 use super::tenants::Tenants;
-use crate::cluster::{Members, Probes, Roles, SettingsChanges, checkpoint_all};
+use crate::cluster::{ClusterUsers, Members, Probes, Roles, SettingsChanges, checkpoint_all};
 use crate::files::find_missing_parts;
 use crate::peer::{Peers, advertised};
 use crate::session::SessionRouter;
@@ -27,6 +27,7 @@ pub(crate) struct NodeService {
     pub(crate) info: NodeInfo,
     pub(crate) members: Members,
     pub(crate) settings: Arc<SettingsChanges>,
+    pub(crate) users: Arc<ClusterUsers>,
     pub(crate) probes: Probes,
     pub(crate) problems: Problems,
     pub(crate) roles: Arc<Roles>,
@@ -58,6 +59,10 @@ impl Admin for NodeService {
 
     fn catalog(&self) -> Option<&dyn sqlrep_service::catalog::Catalog> {
         Some(self)
+    }
+
+    fn users(&self) -> Option<Arc<dyn sqlrep_service::users::UserStore>> {
+        Some(self.users.clone())
     }
 
     fn cluster(&self) -> ClusterId {

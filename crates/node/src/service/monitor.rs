@@ -1,6 +1,6 @@
 //! The node's implementation of [`Monitor`], which asks every member for its part.
 
-use super::activity::{LocalActivity, ask, merge};
+use super::activity::{CANCEL_WAIT, LocalActivity, ask, merge};
 use super::admin::NodeService;
 use crate::backup::NOT_SHARED;
 use crate::peer::{MonitorCall, MonitorResponse};
@@ -44,6 +44,9 @@ impl NodeService {
             }
             MonitorCall::GroupedStatistics { by, reset } => {
                 MonitorResponse::Statistics(self.database.tracker.statistics(Some(by), reset))
+            }
+            MonitorCall::CatchUp => {
+                MonitorResponse::CaughtUp(self.peers.member.catch_up(CANCEL_WAIT).await.is_ok())
             }
             MonitorCall::Problems => MonitorResponse::Problems(self.own_problems()),
             MonitorCall::LeaderStatus => {

@@ -6,7 +6,7 @@
 //! earlier releases, which ignore the setting, so it is also the value in an upgraded cluster.
 
 use super::cluster::{ClusterSettings, Difference, differences, unknown_setting};
-use super::initial_data::Record;
+use super::initial_data::{Phase, Record};
 use super::singleton::Instance;
 use crate::NodeError;
 use serde::{Deserialize, Serialize};
@@ -99,6 +99,9 @@ pub(crate) struct StoredSettings {
     /// The instance of each singleton, by name. Users can't change it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) singletons: BTreeMap<String, Instance>,
+    /// Whether the log may contain replicated users. It is set before the first one, and stays.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) has_users: bool,
 }
 
 fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
@@ -114,6 +117,11 @@ impl Deref for StoredSettings {
 }
 
 impl StoredSettings {
+    /// Returns whether clients are waiting for the initial data.
+    pub(crate) fn is_loading(&self) -> bool {
+        (self.initial_data.as_ref()).is_some_and(|record| record.phase == Phase::Pending)
+    }
+
     /// Returns whether `generation` belongs to the current instance of a singleton.
     pub(crate) fn has_generation(&self, generation: u64) -> bool {
         (self.singletons.values()).any(|instance| instance.generation == generation)
@@ -225,6 +233,7 @@ impl StoredSettings {
             default_aliases: aliases.map_or(Ok(self.default_aliases.clone()), check_aliases)?,
             initial_data: self.initial_data.clone(),
             singletons: self.singletons.clone(),
+            has_users: self.has_users,
         })
     }
 
