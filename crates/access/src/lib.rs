@@ -49,3 +49,5 @@ pub use text::read_text;
 pub use tls::{Acceptor, Connector, Identity, Tls, begins_tls};
 pub use trust::Trust;
 pub use users::{AuthCache, Credentials, Permission, Users, hash_password};
+#[doc(hidden)]
+pub use users::{EditedUser, UserSource};

@@ -23,6 +23,12 @@ type Builder<T> = Box<dyn Fn() -> Result<T, AccessError> + Send + Sync>;
 
 pub(crate) struct Watched<T>(Arc<Inner<T>>);
 
+impl<T> Clone for Watched<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
 struct Inner<T> {
     files: Vec<PathBuf>,
     build: Builder<T>,

@@ -90,6 +90,16 @@ impl Router {
         let (selector, path) = self.selector(call.full_path, call.headers)?;
         call.path = path;
         let route = Route::find(path).ok_or(ApiError::NoSuchPath)?;
+        if self.authorizer.lacks_users() {
+            let needs = route
+                .permissions(call.method)
+                .filter(|_| !route.concerns_database());
+            Box::pin(
+                self.authorizer
+                    .wait_for_users(Login::from_admin_call(call), needs),
+            )
+            .await?;
+        }
         if route.concerns_database() {
             call.database = self.select(&selector, Login::from_call(call)).await?;
         }

@@ -65,7 +65,12 @@ impl Router {
                 api.options.connections_max,
                 api.options.bodies_bytes_max,
             ),
-            authorizer: Authorizer::new(api.options.users.clone(), access.jwt_keys.clone()).into(),
+            authorizer: Authorizer::new(
+                api.options.users.clone(),
+                api.admin.users(),
+                access.jwt_keys.clone(),
+            )
+            .into(),
             browsers: BrowserPolicy::new(&api.options, local_addr, &access.browser_hosts),
             hrana: new_hrana(&api),
             streams: Streams::new(&api.options),

@@ -4,7 +4,9 @@
 //! pointers would require a boxed future, and thus an allocation, for every request.
 
 use crate::access::client_limits::ConnectionPermit;
-use crate::admin::{backup, checkpoint, database_names, databases, members, rewind, settings};
+use crate::admin::{
+    backup, checkpoint, database_names, databases, members, rewind, settings, users,
+};
 use crate::changes;
 use crate::monitoring::{activity, check, console, metrics, problems, status, vars};
 use crate::options::RELEASE;
@@ -224,6 +226,10 @@ routes! {
             Box::pin(databases::handle(router, call, &body)).await,
         DatabaseNames(Exact("/v1/databases"), GET, CheckedByHandler) =>
             Box::pin(database_names::handle(router, call)).await,
+        Users(Exact(users::PATH), GET_POST, CheckedByHandler) =>
+            Box::pin(users::handle(router, call, &body)).await,
+        User(Prefix(users::ONE), POST_DELETE, CheckedByHandler) =>
+            Box::pin(users::handle(router, call, &body)).await,
         Snapshot(Exact("/snapshot"), POST, Needs(&[Snapshot])) =>
             checkpoint::snapshot(router).await,
         Reap(Exact("/reap"), POST, Needs(&[Snapshot])) =>

@@ -2,7 +2,7 @@
 //! credentials for the same kind of request.
 //!
 //! Invariant: a cached decision is reused only for the same header, permissions and database, and
-//! the same version of the users file. Rejections aren't cached.
+//! the same versions of the users file and the replicated users. Rejections aren't cached.
 
 use super::file::{ACTIVITY, CHANGES, UserTable};
 use super::{Credentials, Permission, Users};
@@ -18,6 +18,7 @@ struct CachedGrant {
     /// The version of the users file that granted access. The weak reference prevents a later
     /// version from being allocated at the same address.
     table: Weak<UserTable>,
+    replicated: u64,
     header: Box<[u8]>,
     needs: Needs,
     database: Option<Box<str>>,
@@ -84,6 +85,7 @@ impl AuthCache {
         database: Option<&str>,
     ) -> bool {
         let table = Arc::downgrade(&users.table.get());
+        let replicated = users.replicated_digest();
         let is_same = |last: &CachedGrant| {
             // Compare in constant time, because a proxy sends the requests of many users over one
             // connection.
@@ -92,6 +94,7 @@ impl AuthCache {
                 && last.needs == needs
                 && last.database.as_deref() == database
                 && last.table.ptr_eq(&table)
+                && last.replicated == replicated
         };
         if self.last().as_ref().is_some_and(is_same) {
             return true;
@@ -113,6 +116,7 @@ impl AuthCache {
         };
         *self.last() = allowed.then(|| CachedGrant {
             table,
+            replicated,
             header: header.into(),
             needs,
             database: database.map(Box::from),

@@ -4,12 +4,13 @@ use crate::databases::{DEFAULT_DATABASE, matches_any};
 use crate::{AccessError, text};
 use argon2::PasswordHash;
 use ring::hmac;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 /// The user name whose permissions apply to all clients, including anonymous ones.
-const WILDCARD_USER: &str = "*";
+pub(super) const WILDCARD_USER: &str = "*";
 
 /// The permission to read the change feed.
 pub(super) const CHANGES: &str = "changes";
@@ -20,9 +21,12 @@ pub(super) const ACTIVITY: &str = "activity";
 /// The permission to list, create, rename and delete databases.
 pub(super) const MANAGE_DATABASES: &str = "manage-databases";
 
+/// The permission to list and change the replicated users.
+pub(super) const MANAGE_USERS: &str = "manage-users";
+
 /// The permissions that aren't a [`Permission`], because a new variant would break programs that
 /// match on that enum.
-const ADDED: [&str; 3] = [CHANGES, ACTIVITY, MANAGE_DATABASES];
+const ADDED: [&str; 4] = [CHANGES, ACTIVITY, MANAGE_DATABASES, MANAGE_USERS];
 
 /// A permission, as defined by rqlite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,16 +92,65 @@ impl Permission {
     }
 }
 
-#[derive(Deserialize)]
+/// An element of the file, and the record of a replicated user.
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
-    username: String,
+pub(super) struct Entry {
+    pub(super) username: String,
     #[serde(default)]
-    password: String,
+    pub(super) password: String,
     #[serde(default)]
-    perms: Vec<String>,
-    database: Option<String>,
-    databases: Option<Vec<String>>,
+    pub(super) perms: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) database: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) databases: Option<Vec<String>>,
+}
+
+impl Entry {
+    pub(super) fn check(&self) -> Result<(), String> {
+        let name = &self.username;
+        if self.password.starts_with("$argon2") && PasswordHash::new(&self.password).is_err() {
+            return Err(format!(
+                "the password hash of user {name:?} is invalid; generate a new one with \
+                 `sqlrep password`"
+            ));
+        }
+        let known = [&Permission::NAMES.map(|(known, _)| known)[..], &ADDED].concat();
+        if let Some(word) = self
+            .perms
+            .iter()
+            .find(|word| !known.contains(&word.as_str()))
+        {
+            return Err(format!(
+                "user {name:?} has the unknown permission {word:?}; valid permissions are {}",
+                known.join(", ")
+            ));
+        }
+        let is_limited = self.database.is_some() || self.databases.is_some();
+        if is_limited && self.perms.iter().any(|word| word == MANAGE_USERS) {
+            return Err(format!(
+                "user {name:?} can't be limited to some databases, because {MANAGE_USERS} gives \
+                 access to all of them"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the name and the user.
+    pub(super) fn into_user(self) -> (String, User) {
+        let is_listed = |added: &&str| self.perms.iter().any(|word| word == added);
+        let user = User {
+            permissions: (self.perms.iter())
+                .filter_map(|word| Permission::from_name(word))
+                .collect(),
+            added: ADDED.into_iter().filter(is_listed).collect(),
+            password: self.password,
+            database: self.database,
+            databases: self.databases,
+        };
+        (self.username, user)
+    }
 }
 
 pub(super) struct User {
@@ -113,6 +166,27 @@ pub(super) struct User {
 }
 
 impl User {
+    fn granted(&self) -> Vec<&'static str> {
+        let names = Permission::NAMES.iter();
+        let granted = names.filter(|(_, one)| self.permissions.contains(one));
+        granted
+            .map(|(name, _)| name)
+            .chain(&self.added)
+            .copied()
+            .collect()
+    }
+
+    /// Returns everything but the password.
+    pub(super) fn describe(&self, name: &str, source: &str) -> serde_json::Value {
+        serde_json::json!({
+            "username": name,
+            "source": source,
+            "perms": self.granted(),
+            "database": self.database,
+            "databases": self.databases,
+        })
+    }
+
     fn has_all(&self) -> bool {
         self.permissions.contains(&Permission::All)
     }
@@ -129,8 +203,11 @@ impl User {
     }
 }
 
+/// The users by which a request is checked.
 pub(super) struct UserTable {
-    users: BTreeMap<String, User>,
+    pub(super) users: Arc<BTreeMap<String, User>>,
+    /// The request's user, if that is a replicated one.
+    replicated: Option<(String, User)>,
     /// An HMAC key derived from all names, passwords and permissions. It doesn't depend on the
     /// file's formatting or order.
     pub(super) key: hmac::Key,
@@ -140,11 +217,7 @@ pub(super) struct UserTable {
 
 fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
     let fields = |(name, user): (&String, &User)| {
-        let granted = Permission::NAMES
-            .iter()
-            .filter(|(_, one)| user.permissions.contains(one));
-        let mut granted: Vec<&str> = granted.map(|(name, _)| *name).collect();
-        granted.extend(&user.added);
+        let granted = user.granted();
         match (&user.database, &user.databases) {
             // Earlier releases derive the same key.
             (None, None) => serde_json::json!([name, user.password, granted]),
@@ -156,7 +229,7 @@ fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
 }
 
 /// Returns the cause of a parser error without any value, because a value may be a password.
-fn describe(error: &serde_json::Error) -> String {
+pub(super) fn describe(error: &serde_json::Error) -> String {
     let message = error.to_string();
     let cause = message.rsplit_once(" at line ");
     let cause = cause.map_or(&*message, |(cause, _)| cause);
@@ -208,54 +281,34 @@ impl UserTable {
         })?;
         let mut users = BTreeMap::new();
         for entry in entries {
-            let name = entry.username;
-            if entry.password.starts_with("$argon2") && PasswordHash::new(&entry.password).is_err()
-            {
-                return Err(format!(
-                    "the password hash of user {name:?} is invalid; generate a new one with \
-                     `sqlrep password`"
-                ));
-            }
-            let is_listed = |added: &&str| entry.perms.iter().any(|word| word == added);
-            let added = ADDED.into_iter().filter(is_listed).collect();
-            let others = entry
-                .perms
-                .iter()
-                .filter(|word| !ADDED.contains(&word.as_str()));
-            let permissions = others.map(|word| {
-                Permission::from_name(word).ok_or_else(|| {
-                    let all = Permission::NAMES.map(|(known, _)| known).join(", ");
-                    format!(
-                        "user {name:?} has the unknown permission {word:?}; valid permissions \
-                         are {all}, {CHANGES}, {ACTIVITY}, {MANAGE_DATABASES}"
-                    )
-                })
-            });
-            let permissions = permissions.collect::<Result<_, String>>()?;
-            let password = entry.password;
-            if users
-                .insert(
-                    name.clone(),
-                    User {
-                        password,
-                        permissions,
-                        added,
-                        database: entry.database,
-                        databases: entry.databases,
-                    },
-                )
-                .is_some()
-            {
+            entry.check()?;
+            let (name, user) = entry.into_user();
+            if users.insert(name.clone(), user).is_some() {
                 return Err(format!("user {name:?} is listed twice"));
             }
         }
         let key = derive_key(&users);
         let has_own_databases = users.values().any(|user| user.database.is_some());
         Ok(Self {
-            users,
+            users: Arc::new(users),
+            replicated: None,
             key,
             has_own_databases,
         })
+    }
+
+    pub(super) fn with_replicated(&self, entry: Entry) -> Self {
+        Self {
+            users: self.users.clone(),
+            replicated: Some(entry.into_user()),
+            key: self.key.clone(),
+            has_own_databases: self.has_own_databases,
+        }
+    }
+
+    fn get(&self, name: &str) -> Option<&User> {
+        let replicated = self.replicated.as_ref().filter(|(own, _)| own == name);
+        self.users.get(name).or(replicated.map(|(_, user)| user))
     }
 
     /// Returns whether all clients have this permission for `database`.
@@ -282,7 +335,9 @@ impl UserTable {
     ) -> bool {
         self.with_wildcard(user.unwrap_or(WILDCARD_USER))
             .any(|user| {
+                let is_limited = user.database.is_some() || user.databases.is_some();
                 (user.added.contains(&need) || user.has_all())
+                    && !(need == MANAGE_USERS && is_limited)
                     && database.is_none_or(|database| user.reaches(database))
             })
     }
@@ -299,21 +354,21 @@ impl UserTable {
 
     fn with_wildcard(&self, name: &str) -> impl Iterator<Item = &User> {
         [name, WILDCARD_USER]
-            .map(|name| self.users.get(name))
+            .map(|name| self.get(name))
             .into_iter()
             .flatten()
     }
 
     /// Returns the database of a client that selects none.
     pub(super) fn database_of(&self, user: Option<&str>) -> Option<&str> {
-        let user = user.and_then(|name| self.users.get(name));
+        let user = user.and_then(|name| self.get(name));
         user.or_else(|| self.users.get(WILDCARD_USER))?
             .database
             .as_deref()
     }
 
     pub(super) fn user(&self, name: &str) -> Option<&User> {
-        self.users.get(name).filter(|_| name != WILDCARD_USER)
+        self.get(name).filter(|_| name != WILDCARD_USER)
     }
 
     /// Returns an arbitrary password hash. An unknown user's password is checked against it, so

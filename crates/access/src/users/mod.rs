@@ -14,10 +14,12 @@
 mod cache;
 mod file;
 mod password;
+mod replicated;
 
 pub use cache::AuthCache;
 pub use file::Permission;
 pub use password::hash_password;
+pub use replicated::{EditedUser, UserSource};
 
 use crate::AccessError;
 use crate::databases::DEFAULT_DATABASE;
@@ -32,6 +34,7 @@ use ring::hmac;
 use sqlrep_env::Entropy;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -123,7 +126,8 @@ impl Credentials {
 /// The users and permissions defined in a file.
 pub struct Users {
     table: Watched<UserTable>,
-    checker: PasswordChecker,
+    checker: Arc<PasswordChecker>,
+    replicated: Option<Arc<dyn UserSource>>,
 }
 
 impl std::fmt::Debug for Users {
@@ -142,7 +146,8 @@ impl Users {
         let file = path.to_owned();
         Ok(Self {
             table: Watched::new([path], move || UserTable::read(&file))?,
-            checker: PasswordChecker::new(entropy),
+            checker: Arc::new(PasswordChecker::new(entropy)),
+            replicated: None,
         })
     }
 
@@ -229,13 +234,14 @@ impl Users {
             .all(|need| table.allows_anyone(*need, database))
     }
 
-    /// Returns the database of a client that selects none, if the file names one. The password
+    /// Returns the database of a client that selects none, if its user has one. The password
     /// isn't verified, because selecting a database grants nothing.
     #[doc(hidden)]
     #[must_use]
     pub fn database_of(&self, credentials: impl FnOnce() -> Option<Credentials>) -> Option<String> {
-        let table = self.table.get();
-        let credentials = table.has_own_databases.then(credentials)?;
+        let may_have_one = self.table.get().has_own_databases || self.replicated_digest() != 0;
+        let credentials = may_have_one.then(credentials)?;
+        let table = self.table_for(credentials.as_ref());
         let user = credentials.as_ref().map(Credentials::user);
         table.database_of(user).map(str::to_owned)
     }
@@ -247,7 +253,7 @@ impl Users {
         &self,
         credentials: Option<&Credentials>,
     ) -> Option<impl Fn(&str) -> bool + Send + Sync + use<>> {
-        let table = self.table.get();
+        let table = self.table_for(credentials);
         let is_allowed = self.allow_added(credentials, MANAGE_DATABASES, None).await;
         // If anyone has the permission, the password hasn't been verified yet.
         let user = match credentials.filter(|_| is_allowed) {
@@ -270,10 +276,12 @@ impl Users {
         &self,
         credentials: Option<&Credentials>,
     ) -> Option<impl Fn(&str) -> bool + Send + Sync + use<>> {
-        let table = self.table.get();
+        let table = self.table_for(credentials);
+        let started = Instant::now();
         if let Some(Credentials { user, password }) = credentials
             && !self.checker.verify(&table, user, password).await
         {
+            tokio::time::sleep_until(started + REJECTION_DELAY).await;
             return None;
         }
         let user = credentials.map(|it| it.user.clone());
@@ -294,7 +302,7 @@ impl Users {
         need: &'static str,
         database: Option<&str>,
     ) -> bool {
-        let table = self.table.get();
+        let table = self.table_for(credentials);
         let is_public = table.allows_added(None, need, database);
         let Some(Credentials { user, password }) = credentials.filter(|_| !is_public) else {
             return is_public;
@@ -329,7 +337,7 @@ impl Users {
         more: &[Permission],
         database: &str,
     ) -> Option<BTreeSet<Permission>> {
-        let table = self.table.get();
+        let table = self.table_for(credentials);
         let granted = |allows: &dyn Fn(Permission) -> bool| {
             let all = needs.iter().all(|need| allows(*need));
             all.then(|| {

@@ -3,15 +3,21 @@
 
 use super::file::UserTable;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
-use argon2::{Argon2, PasswordHash};
+use argon2::{Argon2, Params, PasswordHash};
 use ring::hmac;
 use sqlrep_env::Entropy;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
 /// Maximum number of concurrent hash verifications, each of which takes 19 MiB.
 const CONCURRENT_HASHES_MAX: usize = 2;
+
+/// Number of cached passwords at which the cache is emptied, because removed users stay in it.
+const CACHED_MAX: usize = 200_000;
+
+/// The start of a hash with the lowest cost that Argon2 allows.
+const CHEAP_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$";
 
 /// Hashes a password for the users file, using Argon2id with the parameters that OWASP recommends.
 ///
@@ -20,8 +26,21 @@ const CONCURRENT_HASHES_MAX: usize = 2;
 /// Never panics in practice, because any password can be hashed.
 #[must_use]
 pub fn hash_password(password: &str, entropy: &dyn Entropy) -> String {
+    hash_with(&Argon2::default(), password, entropy)
+}
+
+/// Returns a password and its hash. Nobody can guess 128 random bits, so the hash is a cheap one,
+/// and thousands of users can log in at once after a restart.
+pub(super) fn generate_password(entropy: &dyn Entropy) -> (String, String) {
+    let password = format!("{:016x}{:016x}", entropy.next(), entropy.next());
+    let cheapest = Params::new(8, 1, 1, None).expect("these are Argon2's minimums");
+    let hash = hash_with(&cheapest.into(), &password, entropy);
+    (password, hash)
+}
+
+fn hash_with(argon2: &Argon2<'_>, password: &str, entropy: &dyn Entropy) -> String {
     let salt = [entropy.next(), entropy.next()].map(u64::to_le_bytes);
-    let hash: PasswordHash = Argon2::default()
+    let hash: PasswordHash = argon2
         .hash_password_with_salt(password.as_bytes(), salt.as_flattened())
         .expect("hashing with a 16-byte salt can't fail");
     hash.to_string()
@@ -70,7 +89,10 @@ impl PasswordChecker {
         if known.is_some() && self.is_cached(user, &cache_input) {
             return true;
         }
-        let _slot = self.hash_slots.acquire().await;
+        let _slot = match stored.starts_with(CHEAP_HASH) {
+            true => None,
+            false => Some(self.hash_slots.acquire().await),
+        };
         // Another task may have verified the same password during the wait, which is common when a
         // client opens many connections at once.
         if known.is_some() && self.is_cached(user, &cache_input) {
@@ -79,9 +101,24 @@ impl PasswordChecker {
         let is_correct = verify_hash(stored, password).await && known.is_some();
         if is_correct {
             let tag = hmac::sign(&self.key, cache_input.as_bytes());
-            self.cache().insert(user.to_owned(), tag);
+            let mut cache = self.cache();
+            if cache.len() >= CACHED_MAX {
+                cache.clear();
+            }
+            cache.insert(user.to_owned(), tag);
         }
         is_correct
+    }
+
+    /// Like [`hash_password`], within the limit for concurrent hashes.
+    pub(super) async fn hash(
+        &self,
+        password: String,
+        entropy: Arc<dyn Entropy>,
+    ) -> Result<String, String> {
+        let _slot = self.hash_slots.acquire().await;
+        let hash = tokio::task::spawn_blocking(move || hash_password(&password, &*entropy)).await;
+        hash.map_err(|error| format!("failed to hash the password: {error}"))
     }
 
     fn cache(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, hmac::Tag>> {

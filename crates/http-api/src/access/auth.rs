@@ -8,6 +8,7 @@
 //! Nodes trust each other: the leader doesn't authorize a request again after a follower has
 //! forwarded it.
 
+use super::cluster_users::ClusterUsers;
 use crate::request::Call;
 use crate::response::ApiError;
 use hyper::header::{AUTHORIZATION, HeaderValue};
@@ -15,6 +16,7 @@ use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
 use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};
 use sqlrep_hrana::Rights;
 use sqlrep_service::monitor::Caller;
+use sqlrep_service::users::UserStore;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -80,17 +82,69 @@ fn token_after<'h>(expected: &str, header: &'h [u8]) -> Option<&'h str> {
 /// allowed.
 pub(crate) struct Authorizer {
     users: Option<Arc<Users>>,
+    replicated: Option<Arc<ClusterUsers>>,
     jwt_keys: Option<Arc<JwtKeys>>,
     /// Whether the warning about credentials sent without `--auth` has been logged.
     has_warned: AtomicBool,
 }
 
 impl Authorizer {
-    pub(crate) fn new(users: Option<Arc<Users>>, jwt_keys: Option<Arc<JwtKeys>>) -> Self {
+    pub(crate) fn new(
+        users: Option<Arc<Users>>,
+        store: Option<Arc<dyn UserStore>>,
+        jwt_keys: Option<Arc<JwtKeys>>,
+    ) -> Self {
+        let replicated = store.map(|store| Arc::new(ClusterUsers(store)));
         Self {
-            users,
+            users: match (users, &replicated) {
+                (Some(file), Some(more)) => Some(Arc::new(file.with_replicated(more.clone()))),
+                (users, _) => users,
+            },
+            replicated,
             jwt_keys,
             has_warned: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns whether [`wait_for_users`](Self::wait_for_users) has to precede other checks.
+    pub(crate) fn lacks_users(&self) -> bool {
+        self.has_users() && (self.replicated.as_ref()).is_some_and(|it| !it.0.is_current())
+    }
+
+    /// Waits for the replicated users, unless they don't matter to a request with these `needs`.
+    pub(crate) async fn wait_for_users(
+        &self,
+        login: Login<'_>,
+        needs: Option<&[Permission]>,
+    ) -> Result<(), ApiError> {
+        let (Some(users), Some(replicated), Some(credentials)) =
+            (&self.users, &self.replicated, login.credentials())
+        else {
+            return Ok(());
+        };
+        match needs.is_some_and(|needs| users.allows_anyone(needs, "")) {
+            true => Ok(()),
+            false => replicated.wait(users, credentials).await,
+        }
+    }
+
+    /// Checks that a client may manage the replicated users, and returns all users.
+    pub(crate) async fn authorize_users(&self, login: Login<'_>) -> Result<&Users, ApiError> {
+        match &self.users {
+            Some(users) => {
+                allow_if(
+                    users
+                        .allow_user_management(login.credentials().as_ref())
+                        .await,
+                )?;
+                Ok(users)
+            }
+            None if self.has_jwt_keys() => Err(ApiError::UserRequired),
+            // Anyone could otherwise add a user for the day that authentication is turned on.
+            None => Err(ApiError::BadRequest(
+                "this node doesn't authenticate its clients; start all nodes with --auth first"
+                    .to_owned(),
+            )),
         }
     }
 

@@ -3,4 +3,5 @@
 pub(crate) mod auth;
 pub(crate) mod browser;
 pub(crate) mod client_limits;
+mod cluster_users;
 pub(crate) mod stream_limits;

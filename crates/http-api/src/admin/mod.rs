@@ -7,3 +7,4 @@ pub(crate) mod databases;
 pub(crate) mod members;
 pub(crate) mod rewind;
 pub(crate) mod settings;
+pub(crate) mod users;

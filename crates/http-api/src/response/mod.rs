@@ -29,6 +29,7 @@ use sqlrep_access::JwtRejection;
 use sqlrep_changes::Cursor;
 use sqlrep_core::{CatalogError, ReadError, Retry, WriteError};
 use sqlrep_service::catalog::DatabaseError;
+use sqlrep_service::users::UsersError;
 use sqlrep_service::{AdminError, End, FeedError, FileError, SessionError};
 use std::io;
 
@@ -127,6 +128,12 @@ pub(crate) enum ApiError {
     Feed(#[from] FeedError),
     #[error(transparent)]
     Database(#[from] DatabaseError),
+    #[error(transparent)]
+    Users(#[from] UsersError),
+    #[error("there is no user {0:?}")]
+    NoSuchUser(String),
+    #[error("the user {0:?} exists already")]
+    UserExists(String),
     /// The message is that of libSQL's server.
     #[error("Namespace `{0}` doesn't exist")]
     NoSuchDatabase(String),
@@ -176,6 +183,7 @@ impl ApiError {
             Self::File(error) => error.retry(),
             Self::Feed(error) => error.retry(),
             Self::Database(error) => error.retry(),
+            Self::Users(error) => error.retry(),
             Self::Admin { source, .. } => source.retry(),
             Self::BodyTimeout
             | Self::BodyUnreadable(_)
@@ -193,6 +201,7 @@ impl ApiError {
             Self::NoSuchPath
             | Self::NotImplemented(_)
             | Self::NoSuchDatabase(_)
+            | Self::NoSuchUser(_)
             | Self::NoDeletedDatabase(_) => StatusCode::NOT_FOUND,
             Self::Unauthorized | Self::Jwt(_) | Self::UserRequired => StatusCode::UNAUTHORIZED,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
@@ -203,7 +212,12 @@ impl ApiError {
             | Self::ResponseMemoryFull { .. } => StatusCode::TOO_MANY_REQUESTS,
             Self::BodyTimeout | Self::QueueTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::Redirect(_) => StatusCode::MOVED_PERMANENTLY,
-            Self::Feed(FeedError::Disabled) => StatusCode::CONFLICT,
+            Self::Feed(FeedError::Disabled) | Self::UserExists(_) => StatusCode::CONFLICT,
+            Self::Users(error) => match error.retry() {
+                Retry::Safe => StatusCode::SERVICE_UNAVAILABLE,
+                Retry::Ambiguous => StatusCode::GATEWAY_TIMEOUT,
+                Retry::Useless => StatusCode::CONFLICT,
+            },
             Self::NoLeader | Self::Feed(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::LeaderUnreachable => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Write(error) => write_error_status(error),

@@ -130,6 +130,9 @@ struct Client<'a> {
 impl Client<'_> {
     async fn authorize(&self, login: Login<'_>) -> Result<Rights, ApiError> {
         let router = self.router;
+        if router.authorizer.lacks_users() {
+            Box::pin(router.authorizer.wait_for_users(login, None)).await?;
+        }
         if let Some((name, _)) = self.selected.get() {
             return router.authorizer.driver_rights(login, name).await;
         }

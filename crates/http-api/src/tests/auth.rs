@@ -8,7 +8,7 @@ use sqlrep_service::mock::Mock;
 use std::sync::Arc;
 
 /// All permissions. Each has a test user of the same name with the password `pw`.
-const PERMISSIONS: [&str; 15] = [
+const PERMISSIONS: [&str; 17] = [
     "all",
     "join",
     "join-read-only",
@@ -24,10 +24,16 @@ const PERMISSIONS: [&str; 15] = [
     "leader-ops",
     "ui",
     "changes",
+    "manage-databases",
+    "manage-users",
 ];
 
 /// Method, path and required permissions of each endpoint.
-pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 28] = [
+pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 32] = [
+    ("GET", "/v1/users", &["manage-users"]),
+    ("POST", "/v1/users", &["manage-users"]),
+    ("POST", "/v1/users/a", &["manage-users"]),
+    ("DELETE", "/v1/users/a", &["manage-users"]),
     ("POST", "/db/execute", &["execute"]),
     ("POST", "/db/query", &["query"]),
     ("GET", "/db/query?q=x", &["query"]),
