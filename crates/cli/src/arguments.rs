@@ -76,6 +76,8 @@ pub(crate) enum Command {
     Settings(SettingsArguments),
     /// List, create, copy, rename or delete the databases of a cluster
     Db(crate::db::DbArguments),
+    /// List, add, change or remove the users of a cluster
+    Users(crate::users::UsersArguments),
     /// Hash a password for the --auth file
     ///
     /// Prompts for the password, or reads it from standard input.

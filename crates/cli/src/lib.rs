@@ -74,6 +74,7 @@ mod terminal;
 mod text;
 mod units;
 mod usage;
+mod users;
 mod version;
 mod waiting;
 
@@ -134,6 +135,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Nodes(arguments) => nodes::run(&arguments),
         Command::Settings(arguments) => settings::run(&arguments),
         Command::Db(arguments) => db::run(&arguments),
+        Command::Users(arguments) => users::run(&arguments),
         Command::Password => password::run(),
         Command::Backup(arguments) => files::backup(&arguments),
         Command::Load(arguments) => files::load(&arguments),

@@ -13,7 +13,11 @@ pub(crate) fn read_password(prompt: &str) -> io::Result<String> {
     }
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    // A password file loses its byte order mark too.
+    Ok(line
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+        .to_owned())
 }
 
 /// Runs `sqlrep password`, which prints the hash to put in the users file.

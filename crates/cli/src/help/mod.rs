@@ -21,7 +21,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Monitor a cluster",
         &["status", "activity", "cancel", "statistics"],
     ),
-    ("Administer a cluster", &["nodes", "settings", "password"]),
+    (
+        "Administer a cluster",
+        &["nodes", "settings", "users", "password"],
+    ),
     ("Verify and repair", &["check", "recover"]),
     ("Other tools", &["bench", "completions"]),
 ];
