@@ -77,6 +77,16 @@ groups:
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} and another node have different extensions; see /status"
+      - alert: SqlrepUsersDiffer
+        expr: sqlrep_problem{kind="users_differ"} == 1
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} and another voter have different users files; see /status"
+      - alert: SqlrepBackupKeysDiffer
+        expr: sqlrep_problem{kind="backup_keys_differ"} == 1
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} and another voter have different backup keys; see /status"
       - alert: SqlrepMountLost
         expr: sqlrep_problem{kind="mount_lost"} == 1
         for: 1m

@@ -10,10 +10,12 @@ use crate::error::{BackupError, settings};
 use age::secrecy::ExposeSecret;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum size of an identity file. It stops the read if a database is given by mistake.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -29,6 +31,8 @@ type Recipient = Box<dyn age::Recipient + Send + Sync>;
 pub struct BackupKey {
     identities: Arc<[Identity]>,
     recipients: Arc<[Recipient]>,
+    /// A hash of the identities' public keys, regardless of their order.
+    pub(super) fingerprint: u64,
 }
 
 impl fmt::Debug for BackupKey {
@@ -45,14 +49,22 @@ pub fn generate_age_key() -> String {
     format!("# public key: {public}\n{}\n", secret.expose_secret())
 }
 
-fn parse_identity(text: &str) -> Option<(Identity, Recipient)> {
+fn parse_identity(text: &str) -> Option<(String, Identity, Recipient)> {
     if let Ok(identity) = text.parse::<x25519::Identity>() {
         let recipient = identity.to_public();
-        return Some((Box::new(identity), Box::new(recipient)));
+        return Some((
+            recipient.to_string(),
+            Box::new(identity),
+            Box::new(recipient),
+        ));
     }
     let identity = text.parse::<pq::Identity>().ok()?;
     let recipient = identity.to_public();
-    Some((Box::new(identity), Box::new(recipient)))
+    Some((
+        recipient.to_string(),
+        Box::new(identity),
+        Box::new(recipient),
+    ))
 }
 
 fn parse_recipient(text: &str) -> Option<Recipient> {
@@ -92,7 +104,8 @@ impl BackupKey {
         let identities = keys(identities).enumerate().map(|(at, text)| {
             parse_identity(text).ok_or_else(|| invalid("identity", at, "AGE-SECRET-KEY-"))
         });
-        let (identities, own): (Vec<_>, Vec<_>) = identities.collect::<Result<_, _>>()?;
+        let (public, identities, own): (BTreeSet<_>, Vec<_>, Vec<_>) =
+            identities.collect::<Result<_, _>>()?;
         let recipients = keys(recipients).enumerate().map(|(at, text)| {
             parse_recipient(text).ok_or_else(|| invalid("recipient", at, "age1"))
         });
@@ -108,6 +121,7 @@ impl BackupKey {
         let key = Self {
             identities: identities.into(),
             recipients: recipients.into(),
+            fingerprint: xxh3_64(String::from_iter(public).as_bytes()),
         };
         key.check_round_trip().map(|()| key)
     }

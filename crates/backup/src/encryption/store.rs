@@ -108,6 +108,10 @@ impl Store for EncryptedStore {
         self.inner.is_inline()
     }
 
+    fn key_fingerprint(&self) -> Option<u64> {
+        Some(self.key.fingerprint)
+    }
+
     fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
         Some(self.key.wrap(self.inner.below(path)?))
     }

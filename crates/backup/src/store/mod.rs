@@ -233,6 +233,12 @@ pub trait Store: fmt::Debug + Send + Sync {
         Ok(None)
     }
 
+    /// Returns a hash of the public keys whose files this store can read, if it is encrypted.
+    #[doc(hidden)]
+    fn key_fingerprint(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns whether the last byte of a listed file can be read, without a listing.
     #[doc(hidden)]
     async fn has_last_byte(&self, file: StoredFile) -> bool {

@@ -6,6 +6,7 @@ mod members;
 mod membership_watcher;
 mod probe;
 mod roles;
+mod secrets;
 mod settings_change;
 mod users;
 
@@ -15,6 +16,7 @@ pub use membership_watcher::JoinState;
 pub(crate) use membership_watcher::{MembershipWatcher, join_cluster};
 pub(crate) use probe::Probes;
 pub(crate) use roles::Roles;
+pub(crate) use secrets::Secrets;
 pub(crate) use settings_change::{SettingOptions, SettingsChanges};
 pub(crate) use users::ClusterUsers;
 

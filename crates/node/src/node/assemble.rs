@@ -4,7 +4,7 @@ use super::open::Opened;
 use crate::activity::Tracker;
 use crate::backup::Backups;
 use crate::changes::Feed;
-use crate::cluster::{ClusterUsers, Members, Probes, Roles, SettingsChanges};
+use crate::cluster::{ClusterUsers, Members, Probes, Roles, Secrets, SettingsChanges};
 use crate::extensions::ExtensionState;
 use crate::files::{Downloads, ScratchSpace};
 use crate::initial_data::InitialState;
@@ -76,6 +76,7 @@ pub(super) fn node_service(
             storage.settings.clone(),
             was_member,
         )),
+        secrets: Arc::new(Secrets::new(options)),
         probes: Probes::new(peers.clone(), storage, gate, settings.clone()),
         database,
         peers,

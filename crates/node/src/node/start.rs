@@ -176,6 +176,7 @@ fn run(
     tasks.spawn(setting_options.apply(service.settings.clone(), watcher.identity_writer.clone()));
     tasks.spawn(watcher.run());
     tasks.spawn(service.users.clone().watch_start());
+    tasks.spawn(service.secrets.clone().compare(peers.clone()));
     tasks.spawn(service.roles.clone().run());
     tasks.spawn(service.tenants.clone().close_unbound());
     tasks.spawn(service.tenants.clone().purge_expired());

@@ -24,6 +24,7 @@ pub(crate) enum MonitorCall {
     },
     /// Waits briefly until the receiver has applied all committed entries.
     CatchUp,
+    Fingerprints,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -34,6 +35,8 @@ pub(crate) enum MonitorResponse {
     Problems(Vec<Problem>),
     LeaderStatus(Box<LeaderStatus>),
     CaughtUp(bool),
+    /// Hashes of the users file and of the backup key, if the node has them.
+    Fingerprints([Option<u64>; 2]),
 }
 
 /// One node's part of an activity. The client's node knows the user and the SQL, and the node that
@@ -109,6 +112,8 @@ mod tests {
             (MonitorCall::Statistics { reset: true }, &[1, 13, 3, 1]),
             (MonitorCall::Problems, &[1, 13, 4]),
             (MonitorCall::LeaderStatus, &[1, 13, 5]),
+            (MonitorCall::CatchUp, &[1, 13, 7]),
+            (MonitorCall::Fingerprints, &[1, 13, 8]),
             (
                 MonitorCall::GroupedStatistics {
                     by: Grouping::Database,
@@ -119,6 +124,12 @@ mod tests {
         ] {
             assert_eq!(encode(&PeerRequest::Monitor(call))[..], *expected);
         }
+        let response = |it| encode(&PeerResponse::Monitor(it));
+        assert_eq!(response(MonitorResponse::CaughtUp(true))[..], [1, 10, 5, 1]);
+        assert_eq!(
+            response(MonitorResponse::Fingerprints([Some(9), None]))[..],
+            [1, 10, 6, 1, 9, 0]
+        );
         let reported = Reported {
             activity: Activity {
                 id,

@@ -6,7 +6,9 @@ use super::problems::Problems;
 use super::rewind::Rewind;
 use super::status::{NodeInfo, service_role};
 use super::tenants::Tenants;
-use crate::cluster::{ClusterUsers, Members, Probes, Roles, SettingsChanges, checkpoint_all};
+use crate::cluster::{
+    ClusterUsers, Members, Probes, Roles, Secrets, SettingsChanges, checkpoint_all,
+};
 use crate::files::find_missing_parts;
 use crate::peer::{Peers, advertised};
 use crate::session::SessionRouter;
@@ -28,6 +30,7 @@ pub(crate) struct NodeService {
     pub(crate) members: Members,
     pub(crate) settings: Arc<SettingsChanges>,
     pub(crate) users: Arc<ClusterUsers>,
+    pub(crate) secrets: Arc<Secrets>,
     pub(crate) probes: Probes,
     pub(crate) problems: Problems,
     pub(crate) roles: Arc<Roles>,

@@ -48,6 +48,7 @@ impl NodeService {
             MonitorCall::CatchUp => {
                 MonitorResponse::CaughtUp(self.peers.member.catch_up(CANCEL_WAIT).await.is_ok())
             }
+            MonitorCall::Fingerprints => MonitorResponse::Fingerprints(self.secrets.fingerprints()),
             MonitorCall::Problems => MonitorResponse::Problems(self.own_problems()),
             MonitorCall::LeaderStatus => {
                 MonitorResponse::LeaderStatus(self.status_as_leader().into())
@@ -185,6 +186,7 @@ impl Monitor for NodeService {
             && (backup.as_ref()).is_some_and(|it| it.is_separate.load(Ordering::Relaxed));
         let separate = is_separate.then(|| ProblemKind::BackupNotShared.with(NOT_SHARED));
         let mut others = self.problems.of(self, &raft);
+        others.extend(self.secrets.problems());
         others.extend(self.extras.mounts.unreplicated.problems());
         if raft.leader == Some(raft.node) {
             others.extend(self.near_limit());

@@ -46,6 +46,8 @@ kinds! {
     CertificateExpiring = "certificate_expiring",
     ReloadFailing = "reload_failing",
     ExtensionsDiffer = "extensions_differ",
+    UsersDiffer = "users_differ",
+    BackupKeysDiffer = "backup_keys_differ",
     MountLost = "mount_lost",
     UnreplicatedFile = "unreplicated_file",
     DatabaseNearLimit = "database_near_limit",
