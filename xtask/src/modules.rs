@@ -31,6 +31,7 @@ const SERVER: Layout = Layout {
         ("webhook", 3),
         ("mount", 4),
         ("seed_backup", 4),
+        ("seed_configuration", 4),
         ("seed", 5),
         ("server", 6),
     ],

@@ -24,6 +24,8 @@
 mod blocking;
 mod clock_steps;
 mod compactor;
+#[doc(hidden)]
+pub mod configuration;
 #[cfg(feature = "places")]
 mod credentials;
 #[doc(hidden)]

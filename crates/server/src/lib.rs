@@ -37,6 +37,7 @@ mod rqlite_data;
 mod runtimes;
 mod seed;
 mod seed_backup;
+mod seed_configuration;
 mod server;
 mod signals;
 mod succession;

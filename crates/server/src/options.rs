@@ -86,6 +86,9 @@ pub struct ServerOptions {
     /// Whether a [`Seed::Backup`] may lack files.
     #[doc(hidden)]
     pub restores_incomplete: bool,
+    /// Whether the settings and users of a [`Seed::Backup`] are ignored.
+    #[doc(hidden)]
+    pub restores_data_only: bool,
     /// Scheduled uploads of the whole database, which the leader performs.
     pub auto_backup: Option<AutoBackup>,
     /// The interval at which the leader runs VACUUM. Default: never.
@@ -127,6 +130,7 @@ impl ServerOptions {
             seed: None,
             seed_key: None,
             restores_incomplete: false,
+            restores_data_only: false,
             auto_backup: None,
             vacuum_interval: None,
             optimize_interval: None,

@@ -8,9 +8,11 @@ use crate::local_file::LocalFile;
 use crate::mount::{MoveIn, admit_seed, marked_cluster};
 use crate::options::{LEAVE_TIMEOUT, Seed, ServerOptions};
 use crate::seed_backup::restore_default;
+use crate::seed_configuration;
 use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
 use bytes::Bytes;
+use sqlrep_backup::configuration::Configuration;
 use sqlrep_backup::databases::Manifest;
 use sqlrep_backup::{
     BackupError, BackupKey, Goal, Owner, Plan, Provenance, Restored, Store, create_temp_file,
@@ -178,6 +180,7 @@ struct SeedSource<'a> {
     node: &'a Node,
     options: &'a ServerOptions,
     fetched: Option<Fetched<'a>>,
+    configuration: Option<Configuration>,
     origin: Option<ClusterId>,
     moving: &'a mut MoveIn,
 }
@@ -226,6 +229,7 @@ impl Source for SeedSource<'_> {
                 fetched = fetch(self.seed, self.node, &scratch, self.options) => fetched?,
                 never = log_download(&scratch) => match never {},
             };
+            self.configuration = Box::pin(seed_configuration::read(self.options)).await?;
         }
         let Some(fetched) = &self.fetched else {
             return Ok(None);
@@ -248,6 +252,10 @@ impl Source for SeedSource<'_> {
             Fetched::Backup(_, backup) => backup.further_databases(),
             _ => None,
         }
+    }
+
+    fn configuration(&self) -> Option<&Configuration> {
+        self.configuration.as_ref()
     }
 
     fn accepts_loss(&self) -> bool {
@@ -351,6 +359,7 @@ pub(crate) async fn load(
         node,
         options,
         fetched: None,
+        configuration: None,
         origin: None,
         moving,
     };

@@ -19,7 +19,7 @@ use crate::options::{HTTP, LEAVE_TIMEOUT, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
-use crate::{maintenance, rqlite_data, seed, succession, webhook};
+use crate::{maintenance, rqlite_data, seed, seed_configuration, succession, webhook};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
 use sqlrep_node::{Mode, Node, NodeError};
@@ -214,6 +214,7 @@ async fn serve<E: From<ServerError>>(
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
     let start = async {
+        seed_configuration::adopt_fixed_settings(&mut options).await;
         let import = rqlite_data::prepare(&mut options).await?;
         Ok::<_, ServerError>((start_node(&options, import.as_ref()).await?, import))
     };

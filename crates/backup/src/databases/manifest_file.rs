@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(super) const PAGE_BYTES: u32 = 4096;
+pub(crate) const PAGE_BYTES: u32 = 4096;
 
 /// The format version, which is the file's `user_version`.
 const VERSION: i64 = 1;
@@ -41,7 +41,7 @@ pub(crate) fn is_manifest(first_page: &[u8]) -> bool {
 }
 
 /// Returns the file that `plan` restores.
-pub(super) async fn download(
+pub(crate) async fn download(
     store: &Arc<dyn Store>,
     plan: Plan,
     clock: Arc<dyn Clock>,

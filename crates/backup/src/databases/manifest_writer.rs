@@ -284,7 +284,7 @@ impl ManifestWriter {
 }
 
 /// The first page of `new`, and those that differ from `old`. A file without pages is invalid.
-struct Pages {
+pub(crate) struct Pages {
     old: Option<Arc<[u8]>>,
     new: Arc<[u8]>,
     /// The number of the last page that was considered.
@@ -292,7 +292,7 @@ struct Pages {
 }
 
 impl Pages {
-    fn changed(old: Option<Arc<[u8]>>, new: Arc<[u8]>) -> Box<Self> {
+    pub(crate) fn changed(old: Option<Arc<[u8]>>, new: Arc<[u8]>) -> Box<Self> {
         Box::new(Self { old, new, last: 0 })
     }
 }

@@ -13,7 +13,7 @@
 
 mod buffers;
 mod manifest;
-mod manifest_file;
+pub(crate) mod manifest_file;
 mod manifest_writer;
 mod requirement;
 mod upkeep;
@@ -22,6 +22,7 @@ pub use buffers::Buffers;
 pub use manifest::{Listed, Manifest, Upload, digest};
 pub(crate) use manifest_file::is_manifest;
 pub use manifest_writer::ManifestWriter;
+pub(crate) use manifest_writer::Pages;
 pub use requirement::Requirement;
 pub use upkeep::{Need, Upkeep, delete_all, find_damage, maintain, resume};
 

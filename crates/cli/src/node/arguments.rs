@@ -407,6 +407,11 @@ pub(crate) struct NodeArguments {
           default_missing_value = "true", help_heading = BACKUP)]
     pub(crate) restore_incomplete: Option<bool>,
 
+    /// Restore only the databases of --restore-from, without its settings and users. Default: false
+    #[arg(long, env = "SQLREP_RESTORE_DATA_ONLY", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = BACKUP)]
+    pub(crate) restore_data_only: Option<bool>,
+
     /// Configuration file for automatic restore, in rqlite's format. A new cluster is initialized
     /// from the backup that the file names. Default: none
     #[arg(long, env = "SQLREP_AUTO_RESTORE", value_name = "FILE", conflicts_with = "init_from",

@@ -26,6 +26,7 @@ pub(super) fn configure(
     server.seed = seed(arguments, key.as_ref())?;
     server.seed_key = key;
     server.restores_incomplete = arguments.restore_incomplete.unwrap_or(false);
+    server.restores_data_only = arguments.restore_data_only.unwrap_or(false);
     Ok(())
 }
 

@@ -43,7 +43,7 @@ impl BackupManager {
                 self.shared.change(|status| status.index = None);
                 self.shared.report_failure(&lease.conflict_error(rival));
             }
-            if restore.checksum != Some(checksum) {
+            if restore.checksum != Some(checksum) || self.settings.get().is_reconfigured() {
                 if let Some(lease) = lease.outlast(rival).await? {
                     self.shared.set_contested(false);
                     return Ok(lease);
@@ -94,12 +94,13 @@ impl BackupManager {
         }
     }
 
-    /// Waits until the databases no longer have `checksum`, which is that of the backup.
+    /// Waits until the databases no longer have `checksum`, which is that of the backup, or until
+    /// the settings or users change.
     async fn stand_by(&self, checksum: u64, is_backed_up: bool) {
         let mut applied = self.member.applied();
         loop {
             let index = applied.borrow_and_update().map(|last| last.index);
-            if self.checksum() != checksum {
+            if self.checksum() != checksum || self.settings.get().is_reconfigured() {
                 return;
             }
             if is_backed_up {

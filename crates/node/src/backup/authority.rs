@@ -161,7 +161,9 @@ impl BackupManager {
         // The backup's newest state was restored to a file and loaded into this cluster. This fact
         // is known only in memory, so store it. A fork must have discarded its own changes.
         let is_loaded = newest.checksum.is_some_and(|checksum| match reason {
-            Rejection::Forked => self.checksum() == checksum,
+            Rejection::Forked => {
+                self.checksum() == checksum && !self.settings.get().is_reconfigured()
+            }
             _ => self.tracker.had_checksum(checksum),
         });
         if !is_loaded {

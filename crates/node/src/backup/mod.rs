@@ -6,6 +6,7 @@
 //!   the leader:  BackupChain uploads the pages changed since the last backed-up index
 //!                and runs one background job at a time: compaction, snapshot or verification
 //!                `databases` does the same for the further databases, and lists them
+//!                `configuration` stores the settings and the users
 //!   followers:   poll the leader for the backup status
 //! ```
 //!
@@ -27,6 +28,7 @@ mod authority;
 mod backups;
 mod chain;
 mod changes;
+mod configuration;
 mod databases;
 mod history;
 mod lag;

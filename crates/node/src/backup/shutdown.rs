@@ -221,7 +221,12 @@ impl BackupManager {
                 || manifest.is_some_and(|stamp| is_after(stamp, self.applied_index()));
             let stored = manifest.map_or(0, |stamp| stamp.checksum) ^ stamp.checksum;
             if stored == self.checksum() && damaged.is_none() {
-                return Ok(());
+                if stamp.cluster == cluster.0 {
+                    return Box::pin(self.finish_configuration()).await;
+                }
+                if !self.settings.get().is_reconfigured() {
+                    return Ok(());
+                }
             }
             if is_behind {
                 return self.leave_to_newer_node(last, damaged);
@@ -253,6 +258,7 @@ impl BackupManager {
             ));
         }
         self.announce_databases(&authority, &chain).await?;
+        Box::pin(self.finish_configuration()).await?;
         chain.upload_changes(&*self.tracker, self.now_ms()).await?;
         if may_start_chain {
             self.finish_new_chain(cluster, authority.predecessor())
@@ -283,7 +289,8 @@ impl BackupManager {
         let stored = self.shared.index().map(|index| index.0);
         let (state, changed) = self.tracker.since(stored);
         let is_unchanged = changed.is_some_and(|pages| pages.is_empty());
-        stored >= Some(state.index) || (is_unchanged && !self.settings.get().databases)
+        let settings = self.settings.get();
+        stored >= Some(state.index) || (is_unchanged && !settings.databases && !settings.has_users)
     }
 
     async fn before<T>(

@@ -3,6 +3,7 @@
 
 use super::authority::{Authority, check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
+use super::configuration::ConfigurationUploads;
 use super::databases::Further;
 use super::history::History;
 use super::manager::BackupManager;
@@ -71,7 +72,11 @@ impl BackupManager {
 
     /// Inspects the destination and decides how to continue the backup chain. Also returns the
     /// reason why the first upload is allowed.
-    async fn open(&self, cluster: ClusterId) -> Result<(BackupChain, Authority), BackupError> {
+    async fn open(
+        &self,
+        cluster: ClusterId,
+        configuration: &mut ConfigurationUploads,
+    ) -> Result<(BackupChain, Authority), BackupError> {
         let store = &self.backup.store;
         let reported = self.shared.highest_index();
         let writer = Writer::resume(store.clone()).await?;
@@ -92,6 +97,7 @@ impl BackupManager {
         if self.shared.damage().is_some() {
             chain.require_snapshot();
         }
+        configuration.update(self).await?;
         if chain.index().is_none() || !self.settings.get().databases {
             self.shared.change(|status| status.index = chain.index());
         }
@@ -111,7 +117,8 @@ impl BackupManager {
         let clock = &self.env.clock;
         let mut applied = self.member.applied();
         let mut verifications = VerificationSchedule::open(self).await?;
-        let (mut chain, authority) = self.open(cluster).await?;
+        let mut configuration = ConfigurationUploads::open(self).await?;
+        let (mut chain, authority) = self.open(cluster, &mut configuration).await?;
         let mut compactor = self.compactor(self.backup.store.clone());
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         // The newest transactions that the monitor has listed, and that an audit has covered.
@@ -127,6 +134,9 @@ impl BackupManager {
             }
             if self.is_trusted() {
                 self.announce_databases(&authority, &chain).await?;
+                if !was_current {
+                    configuration.update(self).await?;
+                }
                 let has_stored = chain.upload_changes(&*self.tracker, self.now_ms()).await?;
                 if has_stored {
                     stored = clock.now();
@@ -135,6 +145,7 @@ impl BackupManager {
                     self.finish_new_chain(cluster, authority.predecessor())
                         .await;
                 }
+                configuration.update(self).await?;
                 self.report(&chain, further, has_stored.then(|| clock.wall().0));
                 *backoff = BACKOFF_MIN;
             }

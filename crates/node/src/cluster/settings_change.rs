@@ -52,7 +52,7 @@ impl SettingsChanges {
         let from = self.peers.member.status().settings;
         let rejected = |error: NodeError| AdminError::Refused(error.to_string());
         let current = StoredSettings::decode(&from).map_err(rejected)?;
-        let changed = current.with(values).map_err(rejected)?;
+        let mut changed = current.with(values).map_err(rejected)?;
         let differences = changed.differences(&current);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
             let (name, stands) = (&fixed.name, &fixed.stands);
@@ -75,6 +75,9 @@ impl SettingsChanges {
         self.peers
             .check_members_support("settings")
             .map_err(AdminError::Refused)?;
+        if !differences.is_empty() {
+            changed.mark_reconfigured();
+        }
         let to = changed.encode().into();
         let done = self.peers.member.change_settings(from, to, wait_max).await;
         done.map_err(admin_error)?;

@@ -68,6 +68,7 @@ impl ClusterUsers {
         }
         let mut settings = current.clone();
         settings.has_users = true;
+        settings.mark_reconfigured();
         if settings != current {
             let changed = member.change_settings(from, settings.encode().into(), wait_max);
             changed.await.map_err(unavailable)?;

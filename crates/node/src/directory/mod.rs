@@ -26,6 +26,13 @@ pub fn has_cluster(directory: &Path) -> Result<bool, NodeError> {
     Ok(identity.is_some_and(|identity| identity.cluster.0 != 0))
 }
 
+/// Returns whether a node has been started in `directory`.
+#[doc(hidden)]
+#[must_use]
+pub fn is_used(directory: &Path) -> bool {
+    directory.join("identity").exists()
+}
+
 /// Deletes the node's identity, logs and database, and leaves all other files in place. If the
 /// deletion is interrupted, the next start completes it.
 ///

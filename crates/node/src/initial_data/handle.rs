@@ -2,6 +2,7 @@
 
 use super::POLL_INTERVAL;
 use super::state::InitialState;
+use crate::cluster::{ClusterUsers, SettingsChanges};
 use crate::files::Loads;
 use crate::requests::Gate;
 use crate::settings::Phase;
@@ -32,6 +33,8 @@ pub struct InitialData {
     pub(crate) gate: Arc<Gate>,
     pub(crate) loads: Arc<Loads>,
     pub(crate) further: Arc<dyn FurtherData>,
+    pub(crate) settings: Arc<SettingsChanges>,
+    pub(crate) users: Arc<ClusterUsers>,
 }
 
 impl InitialData {

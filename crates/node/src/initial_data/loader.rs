@@ -9,6 +9,7 @@ use crate::settings::{Candidate, Phase, Record};
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
 use sqlrep_backup::Store;
+use sqlrep_backup::configuration::Configuration;
 use sqlrep_backup::databases::Manifest;
 use sqlrep_core::{ClusterId, Retry};
 use sqlrep_disk::DiskError;
@@ -36,6 +37,11 @@ pub trait Source {
 
     /// Returns the backup that [`open`](Self::open) has read, if it has further databases.
     fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
+        None
+    }
+
+    /// Returns the settings and users of the backup that [`open`](Self::open) has read.
+    fn configuration(&self) -> Option<&Configuration> {
         None
     }
 
@@ -234,7 +240,11 @@ impl Loader<'_> {
             Box::new(move |checksum| Box::pin(attempt.announce(state, checksum)));
         let (handle, further) = (self.handle, self.source.further_databases());
         let accepts_loss = self.source.accepts_loss();
+        let configuration = self.source.configuration();
         let loaded = async {
+            if let Some(saved) = configuration.filter(|_| view.checksum.is_none()) {
+                Box::pin(handle.restore_configuration(saved)).await?;
+            }
             if let Some((root, manifest)) = further.filter(|_| view.checksum.is_none()) {
                 handle.further.restore(root, manifest, accepts_loss).await?;
             }

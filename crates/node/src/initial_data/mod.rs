@@ -14,6 +14,7 @@
 //! | `state` | this node's request, and its view of the record, which `settings` defines |
 //! | `decision` | the next step of a node that has a source |
 //! | `handle` | the application's interface, which also controls the gate in `requests` |
+//! | `configuration` | restoring the settings and users of a backup |
 //! | `loader` | loading the data, or waiting for the node that does |
 //! | `watcher` | the genesis entry, and sources that are added or removed at a restart |
 //!
@@ -24,9 +25,10 @@
 //!    node can distinguish it from a client's write after a crash.
 //! 3. A node's request stays in its data directory until the cluster has satisfied it, so a restart
 //!    repeats a failure.
-//! 4. The further databases of a backup are restored first, so the default database's checksum
-//!    shows that everything is there.
+//! 4. The configuration and the further databases of a backup are restored first, so the default
+//!    database's checksum shows that everything is there.
 
+mod configuration;
 mod decision;
 mod handle;
 mod loader;

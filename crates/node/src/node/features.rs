@@ -51,6 +51,8 @@ impl Node {
             gate: database.gate.clone(),
             loads: database.loads.clone(),
             further: self.service.tenants.clone(),
+            settings: self.service.settings.clone(),
+            users: self.service.users.clone(),
         }
     }
 

@@ -41,6 +41,9 @@ pub(crate) struct Record {
     /// In the phase `Loaded`, only the database that was installed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) candidates: Vec<Candidate>,
+    /// Whether a setting or a user has changed since a backup was restored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_reconfigured: bool,
 }
 
 impl Record {

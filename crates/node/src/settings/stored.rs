@@ -122,6 +122,22 @@ impl StoredSettings {
         (self.initial_data.as_ref()).is_some_and(|record| record.phase == Phase::Pending)
     }
 
+    /// Returns whether a restored cluster has settings or users that its backup lacks.
+    pub(crate) fn is_reconfigured(&self) -> bool {
+        (self.initial_data.as_ref()).is_some_and(|record| record.is_reconfigured)
+    }
+
+    /// Records a change of a setting or a user, unless it is part of the restore.
+    pub(crate) fn mark_reconfigured(&mut self) {
+        if let Some(record) = self
+            .initial_data
+            .as_mut()
+            .filter(|it| it.phase == Phase::Loaded)
+        {
+            record.is_reconfigured = record.candidates.iter().any(|it| it.origin.is_some());
+        }
+    }
+
     /// Returns whether `generation` belongs to the current instance of a singleton.
     pub(crate) fn has_generation(&self, generation: u64) -> bool {
         (self.singletons.values()).any(|instance| instance.generation == generation)
