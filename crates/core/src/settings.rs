@@ -89,6 +89,12 @@ pub struct Settings {
     /// Whether a node that was removed from its cluster while it wasn't running asks to be added
     /// again when it starts with join addresses. A node that is removed while it runs never does.
     pub rejoin_after_removal: bool,
+    /// Whether a node without join addresses waits to be called, instead of forming a cluster.
+    #[doc(hidden)]
+    pub join_only: bool,
+    /// Whether an empty node whose join addresses lead to no leader joins a cluster that calls it.
+    #[doc(hidden)]
+    pub follows_callers: bool,
     /// Time in milliseconds allowed for proposed entries to commit before a leadership transfer,
     /// and for pending writes to finish at shutdown (safety rule 20: leadership transfer).
     pub drain_ms: u64,
@@ -130,6 +136,8 @@ impl Default for Settings {
             rejoin_wait_ms: 0,
             node_id_is_random: false,
             rejoin_after_removal: false,
+            join_only: false,
+            follows_callers: false,
             drain_ms: 2_000,
             transfer_ms: 2_000,
             leader_priority: 0,

@@ -189,6 +189,9 @@ pub struct NodeOptions {
     /// Whether a node that was removed from its cluster joins it again when it next starts with
     /// `join` addresses. Defaults to `false`.
     pub rejoin_after_removal: bool,
+    /// Whether an empty node without `join` addresses waits until its cluster calls it.
+    #[doc(hidden)]
+    pub join_only: bool,
     /// A label for the source of this node's data, which other nodes can read with
     /// [`rendezvous::origin`](crate::rendezvous::origin). It consists of up to 64 ASCII letters and
     /// digits. Defaults to `None`.
@@ -355,6 +358,7 @@ impl NodeOptions {
             reap_voter_after: None,
             reap_learner_after: None,
             rejoin_after_removal: false,
+            join_only: false,
             origin: None,
             has_initial_data: false,
             cluster_settings: BTreeMap::new(),
@@ -411,6 +415,10 @@ impl NodeOptions {
         settings.reap_learner_ms = ms(self.reap_learner_after);
         settings.leader_priority = self.leader_priority;
         settings.rejoin_after_removal = self.rejoin_after_removal;
+        settings.join_only = self.join_only;
+        // Without TLS, any caller could collect this node's credentials.
+        settings.follows_callers =
+            self.join_only || self.tls.as_ref().is_some_and(|tls| !tls.plain_too);
         if self.can_be_called() {
             settings.rejoin_wait_ms = ms(Some(self.rejoin_wait));
             settings.node_id_is_random = self.node_id.is_none();

@@ -307,6 +307,12 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_REJOIN_WAIT", value_name = "DURATION", help_heading = MEMBERSHIP)]
     pub(crate) rejoin_wait: Option<Period>,
 
+    /// With an empty data directory, wait to be contacted by the cluster instead of forming one.
+    /// --bootstrap-expect and --restore-from override this. Default: false
+    #[arg(long, env = "SQLREP_JOIN_ONLY", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = MEMBERSHIP)]
+    pub(crate) join_only: Option<bool>,
+
     /// Join as a read replica, which doesn't vote and so adds no fault tolerance. Default: false
     #[arg(long, env = "SQLREP_NON_VOTER", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = MEMBERSHIP)]

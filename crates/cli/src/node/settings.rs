@@ -132,6 +132,8 @@ fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(
     let targets = discovery::join_targets(arguments)?;
     node.join = targets.iter().map(ToString::to_string).collect();
     node.bootstrap_expect = arguments.bootstrap_expect;
+    let may_form = arguments.bootstrap_expect.is_some() || arguments.restore_from.is_some();
+    node.join_only = arguments.join_only == Some(true) && !may_form;
     node.voter = !arguments.non_voter.unwrap_or(false);
     node.reap_voter_after = arguments.reap_node_timeout.map(|period| period.0);
     node.reap_learner_after = arguments.reap_read_only_node_timeout.map(|period| period.0);

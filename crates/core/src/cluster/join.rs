@@ -40,6 +40,10 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Timeout for one join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+const NOT_CALLED: &str = "this node has no data, and no leader has contacted it; name a member with \
+    `sqlrep init --join`, rebuild a lost cluster with `sqlrep init --restore`, or start once with \
+    --join-only=false to form an empty cluster";
+
 /// Describes how a node bootstraps or joins a cluster. All nodes of a new cluster use the same
 /// plan, except for `own`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -234,7 +238,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
             self.check_cluster().await?;
             return self.announce(&known).await.map(|()| JoinOutcome::Belonged);
         }
-        if fresh && self.plan.is_single_node() {
+        if fresh && self.plan.is_single_node() && !self.membership.state.settings.join_only {
             let own = BTreeMap::from([self.plan.own.clone()]);
             self.form(own).await?;
         }
@@ -395,9 +399,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
                 .find_former_cluster(&self.plan.own.1)
                 .await?
         {
-            (self.plan.join, self.plan.expect) = (addresses, None);
-            let address_book = &self.membership.address_book;
-            address_book.begin(&self.plan.own.1.raft, &self.plan.join);
+            self.join_through(addresses);
             return Ok(());
         }
         tracing::info!(node = %self.plan.own.0, members = members.len(), "forming a cluster");
@@ -409,6 +411,22 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
     /// Probes all addresses, decides on the next action, and performs it.
     async fn step(&mut self) -> Result<(), MemberError> {
         let mut probes = self.membership.probe_known_addresses().await;
+        let (membership, settings) = (self.membership, &self.membership.state.settings);
+        let has_leader =
+            |probe: &ProbeResult| probe.info.as_ref().is_ok_and(|it| it.leader.is_some());
+        if settings.follows_callers
+            && !probes.iter().any(has_leader)
+            && membership.node_info().empty
+        {
+            let callers = membership.probe_former_peers(&self.plan.own.1).await;
+            if !callers.is_empty() {
+                self.follow(&callers);
+                probes = callers;
+            } else if probes.is_empty() && settings.join_only {
+                self.log(NOT_CALLED.to_owned());
+                return Ok(());
+            }
+        }
         self.adopt_settings(&mut probes);
         let found = probes.iter().filter_map(|probe| probe.info.as_ref().ok());
         let mut seen: BTreeSet<_> = found.map(|info| info.directory).collect();
@@ -436,6 +454,28 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
                 Ok(())
             }
         }
+    }
+
+    /// Makes the members of the callers' cluster the join addresses. The calls end as soon as the
+    /// leader has removed this node's predecessor.
+    fn follow(&mut self, callers: &[ProbeResult]) {
+        let members = callers
+            .iter()
+            .flat_map(|probe| &probe.info)
+            .flat_map(|it| it.members.values());
+        let mut addresses = BTreeSet::from_iter(members.map(|peer| peer.raft.clone()));
+        addresses.remove(&self.plan.own.1.raft);
+        tracing::warn!(
+            ?addresses,
+            "the data directory is empty; rejoining the cluster that expects this node"
+        );
+        self.join_through(Vec::from_iter(addresses));
+    }
+
+    fn join_through(&mut self, addresses: Vec<String>) {
+        (self.plan.join, self.plan.expect) = (addresses, None);
+        let address_book = &self.membership.address_book;
+        address_book.begin(&self.plan.own.1.raft, &self.plan.join);
     }
 
     /// Treats cluster settings that the state machine can adopt as equal to this node's settings.

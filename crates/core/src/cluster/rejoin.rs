@@ -15,6 +15,7 @@
 //! can reach the node during the wait, it forms a new cluster.
 
 use crate::cluster::Membership;
+use crate::cluster::bootstrap::ProbeResult;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
 use crate::cluster::probe::probe_all;
 use crate::deadline::after;
@@ -83,6 +84,21 @@ impl<M: StateMachine> Membership<M> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Probes the callers that have a leader, and that count this node's name and address as a
+    /// member. They replace join addresses whose machines have been retired.
+    pub(super) async fn probe_former_peers(&self, own: &Peer) -> Vec<ProbeResult> {
+        let callers = Vec::from_iter(self.callers.send_replace(BTreeSet::new()));
+        let is_own = |(id, peer): (&NodeId, &Peer)| {
+            id.name() == self.state.node.name() && peer.raft == own.raft
+        };
+        let mut probes = probe_all(&*self.raft.shared.transport, &callers, None).await;
+        probes.retain(|probe| {
+            (probe.info.as_ref())
+                .is_ok_and(|it| it.leader.is_some() && it.members.iter().any(is_own))
+        });
+        probes
     }
 
     /// Requests the member list from each node that has announced itself. If a list includes this
