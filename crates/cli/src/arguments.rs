@@ -29,7 +29,7 @@ pub(crate) struct Program {
 /// The commands of `sqlrep`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Write the configuration of a node with TLS and an administrator
+    /// Set up a machine that begins, joins or rebuilds a cluster
     Init(InitArguments),
     /// Run a node
     Node(NodeCommand),

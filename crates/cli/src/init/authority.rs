@@ -6,6 +6,7 @@ use rcgen::{
 };
 use serde::{Deserialize, Serialize};
 use sqlrep_env::Env;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -13,7 +14,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The lifetimes of the authority's certificate and of a node's. Nothing renews them, so they
 /// outlast the machines.
 const AUTHORITY_DAYS: u32 = 20 * 365;
-const NODE_DAYS: u32 = 10 * 365;
+pub(super) const NODE_DAYS: u32 = 10 * 365;
 
 /// The keys use ECDSA with P-256, which browsers accept, unlike Ed25519.
 #[derive(Serialize, Deserialize)]
@@ -50,6 +51,30 @@ fn authority_params(name: &str, env: &Env) -> Result<CertificateParams, String> 
     Ok(params)
 }
 
+pub(super) fn generate_key() -> Result<String, String> {
+    Ok(KeyPair::generate().map_err(failed)?.serialize_pem())
+}
+
+/// Parses the value of `--name`.
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
+    let text = text.trim().trim_matches(['[', ']']);
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || "-_".contains(it))
+    };
+    let is_host = text
+        .strip_prefix("*.")
+        .unwrap_or(text)
+        .split('.')
+        .all(is_label);
+    match is_host || text.parse::<std::net::IpAddr>().is_ok() {
+        true => Ok(text.to_ascii_lowercase()),
+        false => Err("expected a host name or an IP address, without a port".to_owned()),
+    }
+}
+
 impl Authority {
     pub(super) fn generate(env: &Env) -> Result<Self, String> {
         let name = format!("sqlrep cluster {:016x}", env.entropy.next());
@@ -62,15 +87,20 @@ impl Authority {
         })
     }
 
-    /// Returns a certificate for `host` and for the loopback names, and its key.
-    pub(super) fn issue(&self, host: &str, env: &Env) -> Result<(String, String), String> {
-        let host = host.trim_matches(['[', ']']);
-        let local = ["localhost", "127.0.0.1", "::1"].into_iter();
-        let hosts = [host].into_iter().chain(local.filter(|it| *it != host));
+    /// Returns a certificate for `names` and for the loopback names.
+    pub(super) fn issue(
+        &self,
+        names: &BTreeSet<String>,
+        key: &str,
+        days: u32,
+        env: &Env,
+    ) -> Result<String, String> {
+        let names = names.iter().map(|name| name.trim_matches(['[', ']']));
+        let hosts = BTreeSet::from_iter(names.chain(["localhost", "127.0.0.1", "::1"]));
         let mut params = params(
             "sqlrep node",
-            hosts.map(str::to_owned).collect(),
-            NODE_DAYS,
+            hosts.into_iter().map(str::to_owned).collect(),
+            days,
             env,
         )?;
         // Python requires these extensions since version 3.13.
@@ -80,8 +110,7 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let signer = KeyPair::from_pem(&self.key).map_err(failed)?;
         let issuer = Issuer::new(authority_params(&self.name, env)?, signer);
-        let key = KeyPair::generate().map_err(failed)?;
-        let certificate = params.signed_by(&key, &issuer).map_err(failed)?;
-        Ok((certificate.pem(), key.serialize_pem()))
+        let key = KeyPair::from_pem(key).map_err(failed)?;
+        Ok(params.signed_by(&key, &issuer).map_err(failed)?.pem())
     }
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 pub(super) enum Reader {
     Operator,
     Node,
+    Anyone,
 }
 
 pub(super) struct File {
@@ -18,12 +19,14 @@ pub(super) struct File {
     pub(super) text: String,
 }
 
-/// Creates `files` with mode 0600. If root runs this in a directory of another group, as the
+/// Creates `files` for their owner. If root runs this in a directory of another group, as the
 /// package's is, that group may read the node's files. No existing file is replaced.
 pub(super) fn create_all(directory: &Path, files: &[File]) -> Result<(), String> {
     let failed = |path: &Path, error: io::Error| {
         let advice = match error.kind() {
-            ErrorKind::AlreadyExists => "; sqlrep init replaces no file, so choose another --dir",
+            ErrorKind::AlreadyExists => {
+                "; sqlrep init replaces no file, so move it away or choose another --dir"
+            }
             ErrorKind::PermissionDenied => "; run sqlrep init as root, or choose another --dir",
             _ => "",
         };
@@ -31,7 +34,7 @@ pub(super) fn create_all(directory: &Path, files: &[File]) -> Result<(), String>
     };
     let created = DirBuilder::new()
         .recursive(true)
-        .mode(0o700)
+        .mode(0o755)
         .create(directory);
     let group = created.and_then(|()| Ok(directory.metadata()?.gid()));
     let group = group.map_err(|error| failed(directory, error))?;
@@ -46,8 +49,12 @@ pub(super) fn create_all(directory: &Path, files: &[File]) -> Result<(), String>
             .open(&path);
         let opened = opened.map_err(|error| failed(&path, error))?;
         created.push(path.clone());
-        let group = group.filter(|_| file.reader == Reader::Node);
-        fill(opened, &file.text, group).map_err(|error| failed(&path, error))
+        let access = match (file.reader, group) {
+            (Reader::Anyone, _) => (0o644, None, None),
+            (Reader::Node, Some(_)) => (0o640, None, group),
+            _ => (0o600, None, None),
+        };
+        fill(&opened, &file.text, access).map_err(|error| failed(&path, error))
     });
     let sync = || fs::File::open(directory)?.sync_all();
     let result = result.and_then(|()| sync().map_err(|error| failed(directory, error)));
@@ -61,11 +68,39 @@ pub(super) fn create_all(directory: &Path, files: &[File]) -> Result<(), String>
     })
 }
 
-fn fill(mut file: fs::File, text: &str, group: Option<u32>) -> io::Result<()> {
-    if group.is_some() {
-        fchown(&file, None, group)?;
-        file.set_permissions(Permissions::from_mode(0o640))?;
-    }
+/// Atomically creates or replaces a file with the owner of its predecessor, or of its directory.
+pub(super) fn replace(path: &Path, text: &str) -> Result<(), String> {
+    let write = || {
+        let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        let directory = path.parent().unwrap_or(&path);
+        let (mode, like) = match path.metadata() {
+            Ok(old) => (old.mode() & 0o777, old),
+            Err(_) => (0o600, directory.metadata()?),
+        };
+        let is_root = rustix::process::geteuid().is_root();
+        let new = tempfile::NamedTempFile::new_in(directory)?;
+        fill(
+            new.as_file(),
+            text,
+            (
+                mode,
+                is_root.then(|| like.uid()),
+                is_root.then(|| like.gid()),
+            ),
+        )?;
+        new.persist(&path)?;
+        fs::File::open(directory)?.sync_all()
+    };
+    write().map_err(|error| format!("failed to write {}: {error}", path.display()))
+}
+
+fn fill(
+    mut file: &fs::File,
+    text: &str,
+    (mode, user, group): (u32, Option<u32>, Option<u32>),
+) -> io::Result<()> {
+    fchown(file, user, group)?;
+    file.set_permissions(Permissions::from_mode(mode))?;
     writeln!(file, "{}", text.trim_end())?;
     file.sync_all()
 }

@@ -6,12 +6,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use sqlrep_access::{hash_password, read_text};
 use sqlrep_env::Env;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Identifies the format, which `docs/internals/formats.md` specifies.
 const PREFIX: &str = "sqlrep1-";
 
-const BYTES_MAX: u64 = 1 << 20;
+const BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ClusterSecret {
@@ -24,8 +25,17 @@ pub(super) struct ClusterSecret {
     /// The URL of the first machine.
     pub(super) first: String,
     pub(super) backup: Option<Backup>,
+    /// The further names in every machine's certificate.
+    #[serde(default)]
+    pub(super) names: BTreeSet<String>,
+    /// The text of the users file, once the secret has been refreshed.
+    pub(super) users: Option<String>,
+    /// The keys of the configuration that all machines need.
+    #[serde(default)]
+    pub(super) config: toml::Table,
 }
 
+/// A text is empty if the configuration lacks it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Backup {
     pub(super) url: String,
@@ -34,11 +44,7 @@ pub(super) struct Backup {
 }
 
 impl ClusterSecret {
-    pub(super) fn generate(
-        env: &Env,
-        first: String,
-        backup: Option<String>,
-    ) -> Result<Self, String> {
+    pub(super) fn generate(env: &Env, first: String) -> Result<Self, String> {
         let random = |words: usize| -> String {
             let word = || format!("{:016x}", env.entropy.next());
             std::iter::repeat_with(word).take(words).collect()
@@ -50,11 +56,19 @@ impl ClusterSecret {
             password_hash: hash_password(&password, &*env.entropy),
             password,
             first,
-            backup: backup.map(|url| Backup {
-                url,
-                key: sqlrep_backup::generate_age_key(),
-            }),
+            backup: None,
+            names: BTreeSet::new(),
+            users: None,
+            config: toml::Table::new(),
         })
+    }
+
+    pub(super) fn backup_url(&self) -> Option<&str> {
+        Some(&*self.backup.as_ref()?.url).filter(|it| !it.is_empty())
+    }
+
+    pub(super) fn backup_key(&self) -> Option<&str> {
+        Some(&*self.backup.as_ref()?.key).filter(|it| !it.is_empty())
     }
 
     pub(super) fn encode(&self) -> String {
@@ -99,7 +113,7 @@ mod tests {
 
     #[test]
     fn secret_survives_line_breaks_but_not_a_truncation() {
-        let secret = ClusterSecret::generate(&Env::real(), "https://a:1".to_owned(), None).unwrap();
+        let secret = ClusterSecret::generate(&Env::real(), "https://a:1".to_owned()).unwrap();
         let text = secret.encode();
         let wrapped = format!(" {}\r\n{}\r\n", &text[..80], &text[80..]);
         assert_eq!(ClusterSecret::decode(&wrapped).unwrap().encode(), text);

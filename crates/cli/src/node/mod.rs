@@ -16,6 +16,7 @@ mod change_feed;
 mod choose_data;
 mod discovery;
 mod file;
+mod first_start;
 #[cfg(test)]
 mod limits;
 mod mistakes;
@@ -29,6 +30,7 @@ mod telemetry;
 mod values;
 
 pub use allocator::set_page_release;
+pub(crate) use first_start::{FirstStart, FormError};
 pub(crate) use run::{run, run_as_rqlited};
 pub(crate) use settings::check_origin;
 pub(crate) use sources::NodeCommand;

@@ -1,5 +1,6 @@
 //! Runs the server of `sqlrep node`, and maps its result to an exit code.
 
+use super::first_start::{FirstStart, FormError};
 use super::settings::NodeSettings;
 use super::sources::NodeCommand;
 use super::{allocator, choose_data, mistakes, ready};
@@ -27,6 +28,8 @@ enum RunError {
     Ready(io::Error),
     #[error(transparent)]
     Access(#[from] AccessError),
+    #[error(transparent)]
+    Form(#[from] FormError),
 }
 
 /// Formats a server error. If an address can't be bound, the message names its flag.
@@ -51,8 +54,11 @@ fn describe(error: &ServerError) -> String {
 
 impl RunError {
     fn exit(&self) -> Exit {
-        let Self::Server(error) = self else {
-            return Exit::Usage;
+        let error = match self {
+            Self::Server(error) => error,
+            Self::Form(FormError::HasBackup(_)) => return Exit::DirectoryRefused,
+            Self::Form(FormError::Unchecked(_)) => return Exit::Failed,
+            Self::Ready(_) | Self::Access(_) => return Exit::Usage,
         };
         match error {
             ServerError::Options(_) => Exit::Usage,
@@ -167,12 +173,23 @@ fn serve(settings: NodeSettings, started: fn(&Path)) -> Result<(), RunError> {
     survive_hangups().map_err(ServerError::Runtime)?;
     let mut options = settings.server;
     settings.security.load_into(&mut options)?;
+    if let Some(first) = &settings.first_start {
+        let runtime = Builder::new_current_thread().enable_all().build();
+        runtime
+            .map_err(ServerError::Runtime)?
+            .block_on(first.guard(&mut options))?;
+    }
     let node_options = options.node.clone();
     let application = async |server: &Server| {
         started(&node_options.directory);
         let report_ready = async {
             let reported = ready::report(server.node(), &node_options, settings.ready_fd).await;
             reported.map_err(RunError::Ready)?;
+            if settings.first_start.is_some()
+                && let Err(error) = FirstStart::remove(&node_options.directory)
+            {
+                tracing::warn!("{error}");
+            }
             std::future::pending().await
         };
         tokio::select! {

@@ -4,6 +4,7 @@
 //! without opening the data directory.
 
 use super::arguments::NodeArguments;
+use super::first_start::FirstStart;
 use super::security::Security;
 use super::sources::NodeCommand;
 use super::values::{HTTP_PORT, Mode, Profile, RAFT_PORT};
@@ -29,6 +30,7 @@ pub(super) struct NodeSettings {
     /// loads from files.
     pub(super) server: ServerOptions,
     pub(super) security: Security,
+    pub(super) first_start: Option<FirstStart>,
     pub(super) has_memory_limit: bool,
     pub(super) log_format: LogFormat,
     pub(super) log_level: String,
@@ -42,7 +44,8 @@ pub(super) struct NodeSettings {
 impl NodeSettings {
     /// Merges and validates all settings. The error says what is wrong and how to fix it.
     pub(super) fn read(command: &NodeCommand) -> Result<Self, String> {
-        let arguments = command.merge()?;
+        let mut arguments = command.merge()?;
+        let first_start = FirstStart::apply(&mut arguments)?;
         let security = Security::from_arguments(&arguments)?;
         let directory = arguments.data_dir.as_ref().ok_or(
             "--data-dir is missing; specify the directory for this node's data, or set \
@@ -79,6 +82,7 @@ impl NodeSettings {
             server,
             warnings,
             security,
+            first_start,
             has_memory_limit: arguments.memory.is_some(),
             log_format: arguments.log_format.unwrap_or_default(),
             log_level,

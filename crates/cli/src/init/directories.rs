@@ -1,0 +1,151 @@
+//! Creates the directories in which the node writes, and gives it and the application access.
+
+use super::arguments::InitArguments;
+use super::config::Config;
+use super::files;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const SERVICE_USER: &str = "sqlrep";
+
+/// What `deploy/sqlrep.service` lets the node write to, and what it hides.
+const WRITABLE: [&str; 3] = ["/var/lib/sqlrep", "/run/sqlrep", "/srv"];
+const HIDDEN: [&str; 4] = ["/home", "/root", "/tmp", "/var/tmp"];
+
+const DROP_INS: &str = "/etc/systemd/system/sqlrep.service.d";
+
+/// Returns a user's ID and primary group. `id` also knows the users of a directory service.
+fn look_up(name: &str) -> Result<(u32, u32), String> {
+    let id = |flag: &str| {
+        let output = Command::new("id").args([flag, "--", name]).output();
+        let output = output.map_err(|error| format!("failed to run id: {error}"))?;
+        let number = String::from_utf8_lossy(&output.stdout).trim().parse();
+        number.map_err(|_| format!("this machine has no user {name:?}"))
+    };
+    Ok((id("-u")?, id("-g")?))
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("failed to set up {}: {error}", path.display())
+}
+
+/// The directories of a configuration.
+pub(super) struct Directories {
+    pub(super) data: PathBuf,
+    mount: Option<PathBuf>,
+    backup: Option<PathBuf>,
+    /// The user and group of the service, if root configures it. A container may lack them.
+    service: Option<(u32, u32)>,
+}
+
+impl Directories {
+    pub(super) fn of(arguments: &InitArguments, config: &Config) -> Result<Self, String> {
+        let is_for_service = arguments.is_service() && rustix::process::geteuid().is_root();
+        let backup = config
+            .get("backup")
+            .map(|url| url.trim_start_matches("file://"));
+        Ok(Self {
+            data: config.require("data-dir")?.into(),
+            mount: config
+                .get("mount")
+                .and_then(|file| Path::new(file).parent())
+                .map(Into::into),
+            backup: backup
+                .filter(|it| it.starts_with('/') && !it.contains(['?', '%']))
+                .map(Into::into),
+            service: is_for_service.then(|| look_up(SERVICE_USER).ok()).flatten(),
+        })
+    }
+
+    /// Creates a directory for the node, unless it exists.
+    pub(super) fn create(&self, path: &Path) -> Result<(), String> {
+        if path.is_dir() {
+            return Ok(());
+        }
+        fs::create_dir_all(path).map_err(failed(path))?;
+        self.hand_over(path, self.service.map(|it| it.1), 0o700)
+    }
+
+    fn hand_over(&self, path: &Path, group: Option<u32>, mode: u32) -> Result<(), String> {
+        chown(path, self.service.map(|it| it.0), group).map_err(failed(path))?;
+        fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed(path))
+    }
+
+    /// Sets up a new machine. Returns what the operator has to know.
+    pub(super) fn prepare(&self, application: Option<&str>) -> Result<Vec<String>, String> {
+        let mut notes = Vec::new();
+        if let Some(directory) = &self.mount {
+            let ids = application.map(look_up).transpose()?;
+            self.create(directory)?;
+            if let Some((name, ids)) = application.zip(ids) {
+                self.share(directory, ids)?;
+                notes.push(format!(
+                    "The node and the group of {name} can now write in {}.",
+                    directory.display()
+                ));
+            } else if self.service.is_some() {
+                notes.push(format!(
+                    "Without --mount-user, only {SERVICE_USER} and root can open the mount."
+                ));
+            }
+        }
+        if self.service.is_some() {
+            for path in [&self.data].into_iter().chain(&self.backup) {
+                self.create(path)?;
+            }
+            notes.extend(self.open_sandbox()?);
+        }
+        Ok(notes)
+    }
+
+    /// The setgid bit gives the mount's files the application's group.
+    fn share(&self, directory: &Path, (user, group): (u32, u32)) -> Result<(), String> {
+        let found = directory.metadata().map_err(failed(directory))?;
+        let is_empty = directory
+            .read_dir()
+            .map_err(failed(directory))?
+            .next()
+            .is_none();
+        let is_theirs = (found.uid() == user || found.gid() == group) && user != 0;
+        if !(is_empty || is_theirs) || directory.parent().is_none_or(|it| it == Path::new("/")) {
+            return Err(format!(
+                "{} isn't the application's own directory; give --mount a path in a new one",
+                directory.display()
+            ));
+        }
+        self.hand_over(directory, Some(group), found.mode() & 0o7 | 0o2770)
+    }
+
+    /// Lets the service write outside its usual directories. Returns a note for each hidden one.
+    fn open_sandbox(&self) -> Result<Vec<String>, String> {
+        let (mut lines, mut notes) = (Vec::new(), Vec::new());
+        for path in [&self.data]
+            .into_iter()
+            .chain(&self.mount)
+            .chain(&self.backup)
+        {
+            let text = path.display().to_string();
+            if HIDDEN.iter().any(|it| path.starts_with(it)) || text.contains(char::is_control) {
+                notes.push(format!(
+                    "The systemd service can't reach {text}; use a path in /srv."
+                ));
+            } else if !WRITABLE.iter().any(|it| path.starts_with(it)) {
+                let quoted = text
+                    .replace('\\', "\\\\")
+                    .replace('"', "\\\"")
+                    .replace('%', "%%");
+                lines.push(format!("ReadWritePaths=\"-{quoted}\"\n"));
+            }
+        }
+        if !lines.is_empty() {
+            let file = Path::new(DROP_INS).join("init.conf");
+            fs::create_dir_all(DROP_INS).map_err(failed(&file))?;
+            files::replace(&file, &format!("[Service]\n{}", lines.concat()))?;
+            fs::set_permissions(&file, Permissions::from_mode(0o644)).map_err(failed(&file))?;
+        }
+        Ok(notes)
+    }
+}
