@@ -41,6 +41,7 @@ mod seed_configuration;
 mod server;
 mod signals;
 mod succession;
+mod systemd;
 #[cfg(target_os = "linux")]
 mod timerfd_clock;
 mod watchdog;

@@ -107,6 +107,9 @@ pub struct ServerOptions {
     /// Whether Ctrl-C and SIGTERM start a graceful shutdown. The handlers stay installed for the
     /// life of the process. Default: false.
     pub stop_on_signal: bool,
+    /// The socket on which systemd expects to learn that the server has started.
+    #[doc(hidden)]
+    pub notify_socket: Option<std::ffi::OsString>,
     pub(crate) memory: Option<MemoryLimit>,
     pub(crate) protocols: Vec<Registration>,
 }
@@ -138,6 +141,7 @@ impl ServerOptions {
             webhook: None,
             leave_on_stop: false,
             stop_on_signal: false,
+            notify_socket: None,
             memory: None,
             protocols: Vec::new(),
         }

@@ -19,7 +19,7 @@ use crate::options::{HTTP, LEAVE_TIMEOUT, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
-use crate::{maintenance, rqlite_data, seed, seed_configuration, succession, webhook};
+use crate::{maintenance, rqlite_data, seed, seed_configuration, succession, systemd, webhook};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
 use sqlrep_node::{Mode, Node, NodeError};
@@ -231,6 +231,7 @@ async fn serve<E: From<ServerError>>(
         .hold_clients(is_loading || !options.mounts.is_empty());
     let server = Server::start(node, sockets, &mut options, clients);
     let node = &server.node;
+    let mut notify = Box::pin(systemd::report(node.admin(), options.notify_socket.clone()));
     let load = async {
         seed::load(node, &options, &mut moving).await?;
         moving.finish(node).await?;
@@ -244,11 +245,13 @@ async fn serve<E: From<ServerError>>(
     };
     let loaded = tokio::select! {
         loaded = Box::pin(load) => Some(loaded),
+        never = &mut notify => match never {},
         () = wait_for_signal(&mut signals) => None,
         failure = node.failed() => return Err(ServerError::Failure(failure).into()),
     };
     let mode = mode_to_adopt(node, &options).filter(|_| loaded.is_some());
     if mode.is_some() || !matches!(loaded, Some(Ok(()))) {
+        drop(notify);
         let stopped = Box::pin(server.shut_down(false, &options)).await;
         let reset = mode.map(|mode| Err(reset_for(mode, &options)));
         return Ok(reset.or(loaded).unwrap_or(stopped)?);
@@ -260,6 +263,7 @@ async fn serve<E: From<ServerError>>(
     tracing::info!(node = %node.id(), %http, raft, "serving");
     let result = tokio::select! {
         result = application(&server) => result,
+        never = notify => match never {},
         () = wait_for_signal(&mut signals) => Ok(()),
         () = Box::pin(server.run_scheduled_tasks(&options)) => Ok(()),
         error = Box::pin(mounts.watch(node, &options)) => Err(error.into()),

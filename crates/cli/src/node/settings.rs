@@ -73,6 +73,7 @@ impl NodeSettings {
         server.optimize_interval = nonzero(arguments.auto_optimize_int);
         server.leave_on_stop = arguments.leave_on_stop.unwrap_or(false);
         server.stop_on_signal = true;
+        server.notify_socket = std::env::var_os("NOTIFY_SOCKET");
         let log_level = arguments.log_level.unwrap_or(LEVEL_DEFAULT.to_owned());
         logging::filter(&log_level)?;
         server.node.check().map_err(|error| error.to_string())?;
