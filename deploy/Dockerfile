@@ -1,16 +1,21 @@
 # Builds an image with the static sqlrep binary and CA certificates. From the repository's root:
 #   docker build -f deploy/Dockerfile -t sqlrep:local .
-FROM rust:1.95-alpine AS build
-# Alpine removes superseded packages, so pinned versions would break the build.
-# hadolint ignore=DL3018
-RUN apk add --no-cache ca-certificates make musl-dev && mkdir /empty
+# On Debian, the binary embeds a libsqlrep for glibc, which most images of applications have.
+FROM rust:1.95-bookworm AS build
+# Debian removes superseded packages, so pinned versions would break the build.
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install -y --no-install-recommends musl-tools \
+    && rm -rf /var/lib/apt/lists/* && mkdir /empty
 WORKDIR /sqlrep
 COPY . .
-RUN cargo build --profile dist --locked --package sqlrep-cli
+RUN target="$(uname -m)-unknown-linux-musl" && rustup target add "$target" \
+    && env "CC_$target=musl-gcc" cargo build --profile dist --locked --package sqlrep-cli \
+        --target "$target" \
+    && mv "target/$target/dist/sqlrep" /usr/local/bin/sqlrep
 
 FROM scratch
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-COPY --from=build /sqlrep/target/dist/sqlrep /sqlrep
+COPY --from=build /usr/local/bin/sqlrep /sqlrep
 # A new volume gets the owner of this directory.
 COPY --from=build --chown=1000:1000 /empty /data
 USER 1000:1000

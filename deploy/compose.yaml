@@ -1,11 +1,9 @@
-# Runs three nodes on one machine: docker compose -f deploy/compose.yaml up
+# Runs three nodes on one machine: docker compose -f deploy/compose.yaml up --build
 # The nodes serve clients at localhost:4001, localhost:4003 and localhost:4005. They have no TLS
 # and no users, so the ports are published on the loopback interface only.
 x-node: &node
   image: sqlrep:local
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  pull_policy: never
   restart: on-failure
   stop_grace_period: 60s
   read_only: true
@@ -22,6 +20,10 @@ x-flags: &flags
 services:
   node-1:
     <<: *node
+    # Some versions of Compose fail if several services build the same tag.
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     command: [node, --node-id=1, --http-adv-addr=localhost:4001, --raft-adv-addr=node-1:4002]
     environment: *flags
     ports: ["127.0.0.1:4001:4001"]

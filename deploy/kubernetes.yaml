@@ -41,6 +41,7 @@ spec:
   serviceName: sqlrep-nodes
   replicas: 3
   # Start the pods in parallel, because a new cluster forms only when all three are running.
+  # An update then ignores unready pods, so change the template only while all are ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: sqlrep}

@@ -9,10 +9,7 @@ permissions:
 
 jobs:
   packages:
-    strategy:
-      matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
-    runs-on: ${{ matrix.runner }}
+    runs-on: ubuntu-24.04
     timeout-minutes: 120
     # The packages need a C library that is at least as new as the image's.
     container:
@@ -35,7 +32,7 @@ jobs:
           timeout 60 sh -c 'until sqlrep shell -c "CREATE TABLE t (x)"; do sleep 1; done'
       - uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.runner }}
+          name: packages
           path: target/packages/sqlrep*
 
   # A maintainer reviews the draft and publishes it.

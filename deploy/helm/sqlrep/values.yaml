@@ -41,6 +41,8 @@ secrets:
   # Credentials for the backup. Each key is both an environment variable, such as AWS_ACCESS_KEY_ID,
   # and a file in /etc/sqlrep/backup. Put a URL that contains a password in the key SQLREP_BACKUP.
   backup: ""
+  # Encrypts the backup with an identity file from age-keygen. Key: backup-key. Keep a copy.
+  backupKey: ""
 
 backup:
   # Destination of the continuous backup, such as s3://bucket/app.
@@ -55,6 +57,10 @@ backup:
 extraArgs: []
 # More environment variables, as NAME: "value".
 extraEnv: {}
+
+# Kubernetes restarts ready pods even while another one is down, which can cost the quorum. An
+# upgrade therefore fails unless all pods are ready. Set this for an upgrade that repairs them.
+upgradeWhileUnready: false
 
 # `required` runs each node on a different machine. `preferred` lets nodes share a machine.
 antiAffinity: required

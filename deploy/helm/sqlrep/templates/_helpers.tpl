@@ -16,6 +16,13 @@
 
 {{/* Rejects combinations of values that can't work. */}}
 {{- define "sqlrep.validate" -}}
+{{- if and .Release.IsUpgrade (not .Values.upgradeWhileUnready) -}}
+  {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "sqlrep.name" .) -}}
+  {{- $ready := dig "status" "readyReplicas" 0 $set | int -}}
+  {{- if and $ready (lt $ready (min (dig "spec" "replicas" 0 $set) .Values.replicas | int)) -}}
+    {{- fail "a pod isn't ready, so an upgrade could lose the quorum; see upgradeWhileUnready" -}}
+  {{- end -}}
+{{- end -}}
 {{- with .Values.secrets -}}
   {{- if and .nodeSecret .nodeTls -}}
     {{- fail "set only one of secrets.nodeSecret and secrets.nodeTls" -}}

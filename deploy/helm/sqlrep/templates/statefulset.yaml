@@ -119,6 +119,9 @@ spec:
             {{- if $secrets.users }}
             - --auth=/etc/sqlrep/users/users.json
             {{- end }}
+            {{- if $secrets.backupKey }}
+            - --backup-key=/etc/sqlrep/backup-key/backup-key
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ include "sqlrep.literal" . }}
             {{- end }}
