@@ -43,6 +43,7 @@ mod joining;
 mod large_transactions;
 #[cfg(target_os = "linux")]
 mod library;
+mod lifecycle;
 mod litestream;
 mod load;
 mod loadable;

@@ -48,6 +48,9 @@ const FORMAT: &str = "sqlrep identity 1";
 /// could touch a data directory whose further databases they don't know.
 const FORMAT_WITH_DATABASES: &str = "sqlrep identity 2";
 
+/// The same once the cluster has had replicated users.
+const FORMAT_WITH_USERS: &str = "sqlrep identity 3";
+
 /// Maximum size of a valid identity file.
 const BYTES_MAX: u64 = 64 << 10;
 
@@ -91,6 +94,7 @@ impl Identity {
         let name = self.node.text();
         let name = name.map_or_else(String::new, |name| format!("name {name}\n"));
         let format = match self.settings.databases {
+            _ if self.settings.has_users => FORMAT_WITH_USERS,
             true => FORMAT_WITH_DATABASES,
             false => FORMAT,
         };
@@ -115,12 +119,12 @@ impl Identity {
         let text =
             std::str::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
         match text.lines().next() {
-            Some(FORMAT | FORMAT_WITH_DATABASES) => {}
+            Some(FORMAT | FORMAT_WITH_DATABASES | FORMAT_WITH_USERS) => {}
             first => {
                 let first = first.unwrap_or_default();
                 return Err(damaged(format!(
-                    "the file begins with {first:?}, but this release reads {FORMAT:?} and \
-                     {FORMAT_WITH_DATABASES:?}"
+                    "the file begins with {first:?}, but this release reads {FORMAT:?} to \
+                     {FORMAT_WITH_USERS:?}"
                 )));
             }
         }

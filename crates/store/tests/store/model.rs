@@ -76,8 +76,14 @@ fn table(index: u64) -> Table {
     };
     let shared = (index + 8) / 12;
     SHARED.with_borrow_mut(|tables| {
-        let table = tables.entry(shared).or_insert_with(|| content(shared));
-        table.clone()
+        let mut get = |shared| {
+            tables
+                .entry(shared)
+                .or_insert_with(|| content(shared))
+                .clone()
+        };
+        // The tail changes at other entries than the rest, and sometimes disappears.
+        get(shared).with_tail(get(index / 7 % 3).encoder())
     })
 }
 

@@ -4,6 +4,7 @@ use super::{FOURTH, released_program};
 use crate::backups::restore;
 use crate::cluster::Cluster;
 use crate::command::{BINARY, Run, TEST_ENVIRONMENT, run};
+use crate::lifecycle::{Machine, fails, succeeds};
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use rusqlite::Connection;
@@ -84,4 +85,31 @@ fn the_files_of_cc58f3e_serve_an_upgrade_a_new_machine_and_a_restore() {
         .unwrap()
         .query_row("SELECT count(*) FROM t", [], |row| row.get(0));
     assert_eq!(count, Ok(rows));
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn users_need_upgraded_members_and_cc58f3e_still_restores_the_data() {
+    let (mut first, mut second) = (Machine::first(&["--databases"]), Machine::new());
+    second.program = released_program(FOURTH);
+    second.join(&first);
+    fails(&first.run(&["users", "add", "app"]), "upgrade it first");
+    second.node.stop();
+    second.program = BINARY.into();
+    second.start(&[]);
+    succeeds(second.run(&["users", "add", "app"]));
+    second.node.stop();
+    second.program = released_program(FOURTH);
+    fails(&run(second.node_command(&[]), ""), "sqlrep identity 3");
+    std::fs::remove_dir_all(second.path("data")).unwrap();
+    fails(&run(second.node_command(&[]), ""), "replicated users");
+    assert!(first.node.stop().success());
+    let own = format!("--join={}", second.node.raft);
+    second.start(&[
+        &own,
+        "--bootstrap-expect=1",
+        "--restore-from",
+        &first.bucket(),
+    ]);
+    assert!(second.sql("SELECT x FROM t").contains("kept"));
 }

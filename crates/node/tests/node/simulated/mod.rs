@@ -27,5 +27,6 @@ mod sessions;
 mod settings;
 mod slow_disk;
 mod snapshot;
+mod users;
 mod world;
 mod writer_wait;
