@@ -289,7 +289,7 @@ test_pages! {
     production_guide_runs_from_start_to_end: "docs/operating/production.md", [];
     deployment_examples_match: "docs/operating/deployment.md", [];
     security_examples_match: "docs/operating/security.md", [];
-    recovery_guide_runs_from_start_to_end: "docs/operating/recovery.md", [];
+    a_clusters_life_runs_from_start_to_end: "docs/operating/rehearsal.md", [];
     monitoring_examples_match: "docs/operating/monitoring.md", ["page"];
     maintenance_examples_match: "docs/operating/maintenance.md", ["page"];
     upgrade_examples_match: "docs/operating/upgrading.md", ["page"];

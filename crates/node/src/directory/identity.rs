@@ -245,9 +245,9 @@ mod tests {
         assert_eq!(Identity::load(&disk).unwrap(), Some(identity()));
         let newer = identity()
             .encode()
-            .replace("sqlrep identity 1", "sqlrep identity 3");
+            .replace("sqlrep identity 1", "sqlrep identity 4");
         let error = Identity::decode(newer.as_bytes()).unwrap_err().to_string();
-        assert!(error.contains("sqlrep identity 3"), "{error}");
+        assert!(error.contains("sqlrep identity 4"), "{error}");
     }
 
     const LOSSES: [Loss; 4] = [

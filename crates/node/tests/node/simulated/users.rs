@@ -63,7 +63,7 @@ fn a_returning_node_never_offers_a_removed_user() {
             "local reads continue without a leader"
         );
         drop(nodes.remove(at));
-        world.power_loss(at, Loss::All);
+        world.power_loss(at, Loss::Everything);
         assert_eq!(set(&nodes[0], "old", false).await.unwrap(), [id]);
         set(&nodes[0], "new", true).await.unwrap();
         let from = &nodes[leader(&nodes)];
