@@ -42,6 +42,10 @@ pub(super) fn run(renewal: &Renewal) -> Result<String, String> {
         Renewal::Secret(_) => refresh(&mut secret, &config, dir)?,
         Renewal::Certificate { name, days, .. } => {
             secret.names.extend(name.iter().cloned());
+            // The operator will save this file, which may be older than a rotation.
+            if secret.encode() != before {
+                refresh(&mut secret, &config, dir)?;
+            }
             text = issue(&secret, &config, dir, *days)?;
         }
     }

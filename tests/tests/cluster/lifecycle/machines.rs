@@ -100,6 +100,10 @@ fn a_new_name_reaches_the_running_node_and_later_machines() {
         (run(curl, "").code == Some(0)).then_some(())
     };
     assert_eq!(verifies(&first), None);
+    // The command asks to save the secret, which must then have a key that was rotated earlier.
+    let keys = |machine: &Machine| fs::read_to_string(machine.path("backup-key")).unwrap();
+    let rotated = keys(&first) + &sqlrep_backup::generate_age_key();
+    fs::write(first.path("backup-key"), &rotated).unwrap();
     succeeds(first.run(&[
         "init",
         "certificate",
@@ -110,6 +114,7 @@ fn a_new_name_reaches_the_running_node_and_later_machines() {
     until("the node has reloaded its certificate", || verifies(&first));
     second.join(&first);
     assert_eq!(verifies(&second), Some(()));
+    assert!(keys(&second) == rotated, "the secret lacks the new key");
     let mode = |name| fs::metadata(first.path(name)).unwrap().mode() & 0o777;
     assert_eq!(["ca.pem", "cluster-secret"].map(mode), [0o644, 0o600]);
 }
