@@ -8,6 +8,7 @@ use crate::remote::NodeAddress;
 use crate::terminal::{self, escape_control};
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};
+use sqlrep_access::matches_any;
 
 const PATH: &str = "/v1/users";
 
@@ -122,7 +123,7 @@ pub(crate) fn run(arguments: &UsersArguments) -> Exit {
         | Action::Remove(user) => &user.node,
     };
     let result = match node.client() {
-        Ok(client) => perform(&client, action),
+        Ok(client) => perform(&client, action).inspect(|_| warn_of_typos(&client, action)),
         Err(exit) => return exit,
     };
     terminal::print_result(result.map(|result| {
@@ -172,6 +173,29 @@ fn perform(client: &Client, action: &Action) -> Result<Value, String> {
         }
         error => error.to_string(),
     })
+}
+
+/// A database may be created after its user, so an unknown one isn't an error.
+fn warn_of_typos(client: &Client, action: &Action) {
+    let (Action::Add { access, .. } | Action::Permissions { access, .. }) = action else {
+        return;
+    };
+    if access.database.is_none() && access.databases.is_none() {
+        return;
+    }
+    // The change is made, whether or not the client may list the databases.
+    let Ok(list) = client.json("/v1/databases") else {
+        return;
+    };
+    let names = words(&list["names"]);
+    let patterns = access.databases.iter().flatten().filter(|pattern| {
+        let pattern = std::slice::from_ref(*pattern);
+        !names.iter().any(|name| matches_any(pattern, name))
+    });
+    let name = access.database.iter().filter(|name| !names.contains(name));
+    for unknown in name.chain(patterns) {
+        terminal::note(&format!("warning: no database matches {unknown:?} yet\n"));
+    }
 }
 
 /// Returns a text, or the texts in a list.

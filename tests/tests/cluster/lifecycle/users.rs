@@ -24,7 +24,11 @@ fn users_are_changed_on_any_node_and_stay_out_of_the_data() {
         "\u{feff}a:b\r\n",
     ));
     assert!(second.accepts(name, "a:b") && !second.accepts(name, &generated));
-    succeeds(first.run(&["users", "permissions", name, "--databases=other*"]));
+    for (flag, warns) in [("--database=default", false), ("--databases=other*", true)] {
+        let run = first.run(&["users", "permissions", name, flag]);
+        assert_eq!(run.err.contains("no database matches"), warns, "{run:?}");
+        succeeds(run);
+    }
     succeeds(first.run(&["users", "permissions", name, "--perms=all"]));
     assert!(!second.accepts(name, "a:b"));
     succeeds(first.run(&["users", "permissions", name, "--database=default"]));
