@@ -214,7 +214,11 @@ impl LeaseFile {
     pub fn conflict_error(&self, record: &LeaseRecord) -> BackupError {
         BackupError::Taken {
             place: self.store.name(),
-            what: format!("{} holds the lease", record.owner),
+            what: format!(
+                "{} holds the lease, which expires {} s after that writer has stopped",
+                record.owner,
+                LEASE_DURATION.as_secs()
+            ),
         }
     }
 

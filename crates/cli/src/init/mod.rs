@@ -125,7 +125,8 @@ fn resume(arguments: &InitArguments) -> Result<String, String> {
     {
         return Err(format!(
             "{} exists, and sqlrep init replaces no file. With --join or --restore alone, it keeps \
-             that configuration. Otherwise move the directory's files away, or choose another --dir",
+             that configuration. Edit the file to change it. To start anew, move the directory's \
+             files away, or choose another --dir",
             arguments.dir.join(CONFIG).display()
         ));
     }
