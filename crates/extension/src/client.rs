@@ -4,6 +4,7 @@ use std::io;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
 use sqlrep_pages_wire::directory::{self, OpenMode};
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::{
@@ -71,6 +72,15 @@ impl Backoff {
     }
 }
 
+/// The state on which a transaction begins.
+pub(crate) struct Begun {
+    pub state: State,
+    /// The pages of that state that the node has sent with it.
+    pub pages: Pages,
+    /// The commits after that state, which only the holder of the writer can receive.
+    pub undecided: Option<Undecided>,
+}
+
 pub(crate) struct Client {
     pub marker: Marker,
     pub database: DatabaseId,
@@ -94,6 +104,8 @@ pub(crate) struct Client {
     is_in_transaction: bool,
     /// Whether the link waits for the writer, and so can't be used for anything else.
     is_queued: bool,
+    /// Whether the node of the last link knows [`AnyRequest::BeginWriting`].
+    knows_chains: bool,
 }
 
 impl Client {
@@ -112,6 +124,7 @@ impl Client {
             link: None,
             is_in_transaction: false,
             is_queued: false,
+            knows_chains: false,
         }
     }
 
@@ -167,7 +180,7 @@ impl Client {
             };
             self.opened = self.call_directory(&open, limit)?;
         }
-        self.send_first(greeting)?;
+        self.send_other(greeting)?;
         self.receive(limit)
     }
 
@@ -185,9 +198,9 @@ impl Client {
         };
         let mut response = self.introduce(&Opening::Hello(hello.clone(), self.generation), limit);
         // The node may run an earlier release.
-        if self.generation.is_none()
-            && matches!(&response, Ok(Response::Failed(it)) if it.kind == FailureKind::Incompatible)
-        {
+        self.knows_chains =
+            !matches!(&response, Ok(Response::Failed(it)) if it.kind == FailureKind::Incompatible);
+        if self.generation.is_none() && !self.knows_chains {
             response = self.introduce(&Opening::Earlier(hello), limit);
         }
         let (welcome, mut link) = match (response, self.link.take()) {
@@ -210,21 +223,21 @@ impl Client {
         Ok(())
     }
 
-    fn send_first(&mut self, request: &impl Message) -> Result<()> {
-        self.with_link(|link| link.send_first(request))
+    fn send_other(&mut self, request: &impl Message) -> Result<()> {
+        self.with_link(|link| link.send_other(request))
     }
 
     /// Makes one attempt at a request that has a connection to itself.
     #[cfg(not(shared_library))]
     pub(crate) fn call_once<M: Message>(mut self, request: &Opening) -> Result<M> {
         self.open_link()?;
-        self.send_first(request)?;
+        self.send_other(request)?;
         self.with_link(|link| link.receive(soon()))
     }
 
     /// Sends the first request of a link to a mounted directory.
     fn call_directory(&mut self, request: &directory::Request, limit: Instant) -> Result<String> {
-        self.send_first(request)?;
+        self.send_other(request)?;
         match self.receive(limit) {
             Ok(Response::Status(id)) => Ok(id),
             other => {
@@ -242,7 +255,7 @@ impl Client {
         let waits = !matches!(request, directory::Request::Delete { .. });
         let mut backoff = self.backoff();
         loop {
-            let sent = self.open_link().and_then(|()| self.send_first(request));
+            let sent = self.open_link().and_then(|()| self.send_other(request));
             let error = match sent.map(|()| self.receive(backoff.limit())) {
                 Ok(Ok(Response::Status(_))) => return Ok(()),
                 Ok(Ok(Response::Failed(failure))) => failure.into(),
@@ -321,42 +334,74 @@ impl Client {
         self.receive(limit)
     }
 
-    /// Begins a transaction at `level`, or else at the mount's. Returns its state and any pages
-    /// that the node sent with it.
-    pub(crate) fn begin(&mut self, level: Option<Level>) -> Result<(State, Pages)> {
-        self.is_in_transaction = true;
+    /// Begins a transaction at `level`, or else at the mount's.
+    pub(crate) fn begin(&mut self, level: Option<Level>) -> Result<Begun> {
+        self.activate();
         let known_level = level.unwrap_or(self.marker.level);
+        match self.link().and_then(|link| link.leased_state(known_level)) {
+            Some(state) => Ok(Begun {
+                state,
+                pages: Pages::default(),
+                undecided: None,
+            }),
+            None => self.pin(level, false),
+        }
+    }
+
+    /// Like [`begin`](Self::begin), but accepts an offer of the writer, and undecided commits.
+    /// Fails with [`Error::Outdated`] if the link has no such offer, or the node doesn't know that.
+    pub(crate) fn begin_writing(&mut self, level: Option<Level>) -> Result<Begun> {
+        self.activate();
+        self.pin(level, true)
+    }
+
+    fn activate(&mut self) {
+        self.is_in_transaction = true;
         if let Some(link) = self.link() {
             link.activate();
-            if let Some(state) = link.leased_state(known_level) {
-                return Ok((state, Pages::default()));
-            }
         }
+    }
+
+    fn pin(&mut self, level: Option<Level>, is_writer: bool) -> Result<Begun> {
         let mut backoff = self.backoff();
         loop {
-            if let Err(error) = self.connect(backoff.limit()) {
-                backoff.pause_after(error)?;
-                continue;
+            let connected = self.connect(backoff.limit());
+            match connected.and_then(|()| self.pin_once(level, is_writer, backoff.limit())) {
+                Err(error) => backoff.pause_after(error)?,
+                begun => return begun,
             }
-            let (level, requested) = (level.unwrap_or(self.marker.level), continuous_time());
-            let since = self.database.with(|database| database.cache.state());
-            let pinned = match self.call(&Request::Begin { level, since }, backoff.limit()) {
-                Ok(Response::Pinned(pinned)) if has_page_size(&pinned.pages, &pinned.state) => {
-                    pinned
-                }
-                other => {
-                    backoff.pause_after(self.failure(other))?;
-                    continue;
-                }
-            };
-            let changes = since.zip(pinned.changed.as_deref());
-            (self.database).with(|database| database.cache.advance(pinned.state, changes));
-            self.cache(&pinned.state, &pinned.pages);
-            if let Some(link) = self.link() {
-                link.start_lease(&pinned, level, requested);
-            }
-            return Ok((pinned.state, pinned.pages));
         }
+    }
+
+    fn pin_once(&mut self, level: Option<Level>, is_writer: bool, limit: Instant) -> Result<Begun> {
+        let (level, requested) = (level.unwrap_or(self.marker.level), continuous_time());
+        let since = self.database.with(|database| database.cache.state());
+        match is_writer {
+            false => self.send(&Request::Begin { level, since })?,
+            true if !self.knows_chains => return Err(Error::Outdated),
+            true => self.send_other(&AnyRequest::BeginWriting { level, since })?,
+        }
+        let (pinned, undecided) = match self.with_link(|link| link.receive(limit))? {
+            AnyResponse::Undecided(pinned, undecided) => (pinned, Some(undecided)),
+            AnyResponse::Common(Response::Pinned(pinned)) => (pinned, None),
+            AnyResponse::Common(Response::Outdated) if is_writer => return Err(Error::Outdated),
+            AnyResponse::Common(other) => return Err(self.failure(Ok(other))),
+        };
+        let is_valid = |it: &Undecided| is_writer && has_page_size(&it.pages, &pinned.state);
+        if !has_page_size(&pinned.pages, &pinned.state) || !undecided.iter().all(is_valid) {
+            return Err(self.failure(Ok(Response::Pinned(pinned))));
+        }
+        let changes = since.zip(pinned.changed.as_deref());
+        (self.database).with(|database| database.cache.advance(pinned.state, changes));
+        self.cache(&pinned.state, &pinned.pages);
+        if let Some(link) = self.link() {
+            link.start_lease(&pinned, level, requested);
+        }
+        Ok(Begun {
+            state: pinned.state,
+            pages: pinned.pages,
+            undecided,
+        })
     }
 
     /// Ends the transaction. If the node can't be told, closing the link has the same effect.

@@ -75,6 +75,18 @@ pub(crate) fn commit(
     }
 }
 
+/// Releases the writer, and fails unless another connection's commit with `key` has succeeded.
+pub(crate) fn confirm(client: &mut Client, key: CommitKey, base: State) -> Result<()> {
+    let why = match settle(client, key, base, &mut client.backoff()) {
+        Ok(Outcome::Committed(_)) => return Ok(()),
+        Ok(Outcome::NotCommitted) => "has failed".to_owned(),
+        Err(error) => format!("may have failed ({error})"),
+    };
+    Err(Error::Rejected(format!(
+        "the transaction has read a chained commit that {why}; nothing was written"
+    )))
+}
+
 /// Sends the written pages on one link, and returns their number.
 fn send_pages(client: &mut Client, overlay: &mut Overlay, page_size: usize) -> Result<u32> {
     let numbers = overlay.written_numbers();

@@ -94,12 +94,13 @@ impl Connection {
     /// also releases the writer.
     pub fn begin(&mut self, level: Option<Level>) -> Result<State> {
         self.snapshot = None;
-        let (state, pages) = self.client.begin(level).inspect_err(|_| {
+        let begun = self.client.begin(level).inspect_err(|_| {
             self.release();
             self.client.end();
         })?;
+        let state = begun.state;
         self.validity.begin(state);
-        self.snapshot = Some(Snapshot::new(state, pages));
+        self.snapshot = Some(Snapshot::new(begun));
         Ok(state)
     }
 

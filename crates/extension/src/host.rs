@@ -40,6 +40,9 @@ pub(crate) trait Host {
 
     fn commit_order(&self) -> CommitOrder;
 
+    /// Returns whether the connection is known to have no attached database.
+    fn has_only_main(&self) -> bool;
+
     /// Calls the application's busy handler, and returns whether to keep waiting.
     fn call_busy_handler(&self) -> bool;
 

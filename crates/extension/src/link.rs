@@ -138,8 +138,8 @@ impl Link {
         self.socket.get_ref().stream().write_all(&self.buffer)
     }
 
-    /// Sends a message that precedes the page protocol.
-    pub(crate) fn send_first(&mut self, message: &impl Message) -> io::Result<()> {
+    /// Sends a message that isn't a [`Request`].
+    pub(crate) fn send_other(&mut self, message: &impl Message) -> io::Result<()> {
         self.buffer.clear();
         message.encode(&mut self.buffer);
         self.socket.get_ref().stream().write_all(&self.buffer)

@@ -4,7 +4,7 @@ use sqlrep_file_format::header;
 use sqlrep_pages_wire::directory::OpenMode;
 use sqlrep_pages_wire::{BeginMode, Level, Marker};
 
-use crate::client::{Client, soon};
+use crate::client::{Begun, Client, soon};
 use crate::error::{Error, Result};
 use crate::header::{CACHE_TEST_BYTES, CacheValidity, DEFAULT_PAGE_SIZE};
 use crate::host::{CommitOrder, Host};
@@ -130,12 +130,10 @@ impl Session {
                 && host.is_in_explicit_transaction();
             // A retry that read first would be outdated again at its next turn.
             let is_retry = (self.outdated.take()).is_some_and(|it| it == host.running_statements());
-            if is_immediate || is_retry {
-                self.client.reserve(None, Some(&busy_handler))?;
-                self.client.end_lease();
-                self.start_writing();
+            match is_immediate || is_retry {
+                true => self.begin_writing(is_retry, host)?,
+                false => self.begin()?,
             }
-            self.begin()?;
             if is_immediate {
                 host.watch_for_end();
             }
@@ -177,10 +175,36 @@ impl Session {
         self.writing_process = Owner::current();
     }
 
+    /// Obtains the writer, of which the node may have made an offer, and begins a transaction.
+    fn begin_writing(&mut self, has_offer: bool, host: &dyn Host) -> Result<()> {
+        let level = level_of_retry();
+        // Another file could commit rows of an undecided commit, whatever becomes of this one.
+        let begin_chained = |client: &mut Client| match host.has_only_main() {
+            true => client.begin_writing(level),
+            false => Err(Error::Outdated),
+        };
+        let mut begun = Err(Error::Outdated);
+        if has_offer {
+            begun = begin_chained(&mut self.client);
+        }
+        if matches!(begun, Err(Error::Outdated)) {
+            let reserved = self
+                .client
+                .reserve(None, Some(&|| host.call_busy_handler()));
+            reserved.inspect_err(|_| self.client.end())?;
+            self.client.end_lease();
+            begun = match begin_chained(&mut self.client) {
+                Err(Error::Outdated) => self.client.begin(level),
+                begun => begun,
+            };
+        }
+        self.start_writing();
+        self.enter(begun)
+    }
+
     /// Begins a read transaction.
     pub(crate) fn begin(&mut self) -> Result<()> {
-        // The first attempt of a statement that is retried has already satisfied the level.
-        self.begin_at(sleep::take_retry().then_some(Level::Local))
+        self.begin_at(level_of_retry())
     }
 
     /// Begins a read transaction at `level` or else at the mount's, unless a transaction is open.
@@ -189,12 +213,16 @@ impl Session {
             return Ok(());
         }
         let begun = self.client.begin(level);
-        let (state, pages) = begun.inspect_err(|_| {
+        self.enter(begun)
+    }
+
+    fn enter(&mut self, begun: Result<Begun>) -> Result<()> {
+        let begun = begun.inspect_err(|_| {
             self.release_writer();
             self.client.end();
         })?;
-        self.validity.begin(state);
-        self.snapshot = Some(Snapshot::new(state, pages));
+        (self.validity).begin(begun.undecided.as_ref().map_or(begun.state, |it| it.state));
+        self.snapshot = Some(Snapshot::new(begun));
         Ok(())
     }
 
@@ -221,9 +249,23 @@ impl Session {
     }
 
     pub(crate) fn release_writer(&mut self) {
+        // SQLite would ignore an error.
+        if let Err(error) = self.confirm_base() {
+            self.record_error(&error);
+        }
         if std::mem::take(&mut self.holds_writer) {
             self.client.release();
         }
+    }
+
+    /// Ends a transaction that has read undecided commits without writing, once they are decided.
+    fn confirm_base(&mut self) -> Result<()> {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|it| it.is_undecided()) else {
+            return Ok(());
+        };
+        snapshot.confirm_base(&mut self.client)?;
+        self.holds_writer = false;
+        Ok(())
     }
 
     /// Runs `action` in the open transaction. An application that accesses the file directly has no
@@ -363,7 +405,10 @@ impl Session {
     /// Commits the written pages, if there are any, and releases the writer.
     fn commit(&mut self) -> Result<()> {
         self.is_commit_early = false;
-        let result = self.commit_pages();
+        let result = self.commit_pages().and_then(|()| self.confirm_base());
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.doubt_base();
+        }
         if result.is_ok() && self.has_wal_header {
             self.wal_mode.enter();
         }
@@ -413,6 +458,11 @@ impl Session {
                 .into(),
         ))
     }
+}
+
+/// The first attempt of a statement that is retried has already satisfied the mount's level.
+fn level_of_retry() -> Option<Level> {
+    sleep::take_retry().then_some(Level::Local)
 }
 
 /// Describes a failure that must not be reported as a rollback.

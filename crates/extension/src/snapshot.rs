@@ -2,9 +2,9 @@
 
 use sqlrep_file_format::header::{CHANGE_COUNTER, PAGE_COUNT, page_size};
 use sqlrep_file_format::page::{lock_page, u32_at};
-use sqlrep_pages_wire::{IMAGE_BYTES_MAX, Pages, State};
+use sqlrep_pages_wire::{CommitKey, IMAGE_BYTES_MAX, Pages, State};
 
-use crate::client::Client;
+use crate::client::{Begun, Client};
 use crate::error::{Error, Result};
 use crate::overlay::Overlay;
 use crate::{commit, header};
@@ -55,19 +55,59 @@ pub(crate) struct Snapshot {
     /// The node's last response. The process's cache doesn't accept it if another thread has moved
     /// that cache to a newer state.
     received: Pages,
+    /// The pages of other connections' commits after the pinned state. They were undecided when the
+    /// transaction began, so no cache may have them.
+    inherited: Pages,
+    /// The last of those commits, until it is known to have succeeded.
+    predecessor: Option<CommitKey>,
+    /// Whether those commits may have failed.
+    is_lost: bool,
     scans: Scans,
 }
 
 impl Snapshot {
-    pub(crate) fn new(pinned: State, received: Pages) -> Self {
+    pub(crate) fn new(begun: Begun) -> Self {
+        let (base, predecessor, inherited) = match begun.undecided {
+            Some(it) => (it.state, Some(it.predecessor), it.pages),
+            None => (begun.state, None, Pages::default()),
+        };
         Self {
-            pinned,
-            base: Some(pinned),
-            base_size: pinned.pages,
-            size: pinned.pages,
+            pinned: begun.state,
+            base: Some(base),
+            base_size: base.pages,
+            size: base.pages,
             overlay: Overlay::default(),
-            received,
+            received: begun.pages,
+            inherited,
+            predecessor,
+            is_lost: false,
             scans: Scans::default(),
+        }
+    }
+
+    /// Returns whether the transaction has read commits whose outcome it doesn't know.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.predecessor.is_some()
+    }
+
+    /// Releases the writer, and waits for the commits that the transaction has read. Unless they
+    /// have succeeded, it fails, and so do all later reads.
+    pub(crate) fn confirm_base(&mut self, client: &mut Client) -> Result<()> {
+        let Some(key) = self.predecessor else {
+            return Ok(());
+        };
+        let confirmed = commit::confirm(client, key, self.pinned);
+        match confirmed {
+            Ok(()) => self.predecessor = None,
+            Err(_) => self.doubt_base(),
+        }
+        confirmed
+    }
+
+    /// Ends all access to the pages of commits whose outcome is still unknown.
+    pub(crate) fn doubt_base(&mut self) {
+        if self.predecessor.take().is_some() {
+            (self.is_lost, self.base) = (true, None);
         }
     }
 
@@ -124,6 +164,19 @@ impl Snapshot {
     }
 
     fn read_pinned(&mut self, client: &mut Client, number: u32, image: &mut [u8]) -> Result<()> {
+        if self.is_lost {
+            return Err(Error::SnapshotLost(
+                "the statement has read a chained commit that may have been lost".into(),
+            ));
+        }
+        if let Some(inherited) = self
+            .inherited
+            .get(number)
+            .filter(|_| number <= self.base_size)
+        {
+            image.copy_from_slice(inherited);
+            return Ok(());
+        }
         if number > self.pinned.pages.min(self.base_size) || number == self.lock_page() {
             image.fill(0);
             return Ok(());
@@ -231,6 +284,7 @@ impl Snapshot {
         client.check_page_limit(self.overlay.written_count())?;
 
         self.base = commit::commit(client, &mut self.overlay, base, self.size)?;
+        self.predecessor = None;
         if let Some(state) = self.base {
             self.update_cache(client, base, state, &mut image);
         }
@@ -241,7 +295,9 @@ impl Snapshot {
 
     fn update_cache(&mut self, client: &Client, base: State, state: State, image: &mut [u8]) {
         let numbers = self.overlay.written_numbers();
-        let changes = Some((base, numbers.as_slice()));
+        // An undecided base has the index of the state before the inherited pages.
+        let changed = [&numbers[..], &self.inherited.numbers].concat();
+        let changes = Some((base, changed.as_slice()));
         (client.database).with(|database| database.cache.advance(state, changes));
         for number in numbers.into_iter().take(CACHED_COMMIT_PAGES_MAX) {
             // The commit has succeeded, so a page that can't be read is merely not cached.

@@ -1,6 +1,7 @@
 //! The messages of a connection, one step at a time.
 
 use crate::{Change, Image};
+use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse};
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::singleton::{self, Reply};
 use sqlrep_pages_wire::{
@@ -142,11 +143,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Pins a state and updates the copy, by reading only the pages that the node reports as
     /// changed. The copy must then have the state's checksum.
     pub async fn begin(&mut self, level: Level) -> Result<Pinned, ClientError> {
-        let since = Some(self.state).filter(|state| *state != State::default());
-        let pinned = match self.call(&Request::Begin { level, since }).await? {
-            Response::Pinned(pinned) => pinned,
-            other => return Err(unexpected(&other)),
-        };
+        let since = self.since();
+        match self.call(&Request::Begin { level, since }).await? {
+            Response::Pinned(pinned) => self.update(pinned).await,
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    fn since(&self) -> Option<State> {
+        Some(self.state).filter(|state| *state != State::default())
+    }
+
+    async fn update(&mut self, pinned: Pinned) -> Result<Pinned, ClientError> {
         let state = pinned.state;
         let mut missing: BTreeSet<u32> = match &pinned.changed {
             Some(changed) => changed.iter().copied().collect(),
@@ -157,11 +165,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             .bytes
             .resize(state.pages as usize * image.page_bytes, 0);
         loop {
-            for (number, page) in pages.iter() {
-                let start = (number as usize - 1) * page.len();
-                image.bytes[start..start + page.len()].copy_from_slice(page);
-                missing.remove(&number);
-            }
+            image.overwrite(pages.iter());
+            missing.retain(|number| pages.get(*number).is_none());
             let Some(&first) = missing.first() else { break };
             pages = self.read(state, first).await?;
         }
@@ -210,6 +215,56 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(())
     }
 
+    /// Waits for the writer, and begins after the commits that precede it, even if they are
+    /// undecided. Returns the key of the last such commit.
+    pub async fn begin_chained(&mut self) -> Result<Option<CommitKey>, ClientError> {
+        self.reserve(None, true).await?;
+        self.accept_writer().await
+    }
+
+    /// Like [`begin_chained`](Self::begin_chained), for a connection that was given the writer.
+    pub async fn accept_writer(&mut self) -> Result<Option<CommitKey>, ClientError> {
+        let (level, since) = (Level::Linearizable, self.since());
+        send(&mut self.stream, &AnyRequest::BeginWriting { level, since }).await?;
+        let undecided = match read(&mut self.stream).await? {
+            AnyResponse::Undecided(pinned, undecided) => {
+                self.update(pinned).await.map(|_| undecided)?
+            }
+            AnyResponse::Common(Response::Pinned(pinned)) => {
+                return self.update(pinned).await.map(|_| None);
+            }
+            AnyResponse::Common(Response::Outdated) => {
+                return self.begin(level).await.map(|_| None);
+            }
+            AnyResponse::Common(Response::Failed(failure)) => {
+                return Err(ClientError::Failed(failure));
+            }
+            AnyResponse::Common(other) => return Err(unexpected(&other)),
+        };
+        let bytes = undecided.state.pages as usize * self.image.page_bytes;
+        self.image.bytes.resize(bytes, 0);
+        self.image.overwrite(undecided.pages.iter());
+        self.state = undecided.state;
+        match self.image.checksum() == self.state.checksum {
+            true => Ok(Some(undecided.predecessor)),
+            false => Err(ClientError::Violation(format!(
+                "wrong pages for {undecided:?}"
+            ))),
+        }
+    }
+
+    /// Fails if the node reports a state after `change` that has other pages.
+    fn check_state(&self, change: &Change, after: Option<State>) -> Result<(), ClientError> {
+        // A test may commit on a state of which this connection has no copy.
+        let has_base = self.image.checksum() == self.state.checksum;
+        match after.filter(|it| has_base && it.checksum != self.image.after(change).checksum()) {
+            Some(after) => Err(ClientError::Violation(format!(
+                "a commit didn't lead to {after:?}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Sends the pages of `change`, and returns the request that commits them on the pinned state.
     pub async fn write(&mut self, change: &Change, key: u128) -> Result<Commit, ClientError> {
         let mut commit = Commit {
@@ -240,7 +295,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     ) -> Result<Option<State>, ClientError> {
         let commit = self.write(change, key).await?;
         match self.call(&Request::Commit(commit)).await? {
-            Response::Committed(state) => Ok(state),
+            Response::Committed(state) => self.check_state(change, state).map(|()| state),
             other => Err(unexpected(&other)),
         }
     }

@@ -36,6 +36,22 @@ impl Image {
         self.pages().filter_map(hash).fold(0, |all, one| all ^ one)
     }
 
+    pub(crate) fn overwrite<'p>(&mut self, pages: impl Iterator<Item = (u32, &'p [u8])>) {
+        for (number, page) in pages {
+            let start = (number as usize - 1) * page.len();
+            self.bytes[start..start + page.len()].copy_from_slice(page);
+        }
+    }
+
+    pub(crate) fn after(&self, change: &Change) -> Self {
+        let mut after = self.clone();
+        after
+            .bytes
+            .resize(change.size as usize * self.page_bytes, 0);
+        after.overwrite((change.pages.iter()).map(|(number, page)| (*number, &page[..])));
+        after
+    }
+
     /// Opens a private copy of the database.
     ///
     /// # Errors

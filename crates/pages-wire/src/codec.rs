@@ -5,6 +5,7 @@
 
 use std::io::{self, Read};
 
+use crate::chain::{AnyRequest, AnyResponse, Undecided};
 use crate::directory::{self, OpenMode};
 use crate::opening::Opening;
 use crate::singleton::{self, Action, Reply};
@@ -252,6 +253,7 @@ record! { Hello { cluster, process, program, sqlite_version, wait_ms, wants_slot
 record! { Pinned { state, counter, changed, pages } }
 record! { Commit { key, base, size, written, digest } }
 record! { Failure { kind, message } }
+record! { Undecided { state, predecessor, pages } }
 
 /// Appends a frame with the given tag and fields.
 macro_rules! frame {
@@ -366,6 +368,41 @@ impl Message for Reply {
             _ => return Err(WireError::Malformed("the response has an unknown tag")),
         };
         check(input.is_empty(), "the response has trailing bytes").map(|()| reply)
+    }
+}
+
+impl Message for AnyRequest {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Common(request) => request.encode(out),
+            Self::BeginWriting { level, since } => frame!(out, 17, level, since),
+        }
+    }
+
+    fn decode(body: &[u8]) -> Result<Self, WireError> {
+        let Some(input) = &mut body.strip_prefix(&[17]) else {
+            return Request::decode(body).map(Self::Common);
+        };
+        let (level, since) = (Field::take(input)?, Field::take(input)?);
+        check(input.is_empty(), "the request has trailing bytes")?;
+        Ok(Self::BeginWriting { level, since })
+    }
+}
+
+impl Message for AnyResponse {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Common(response) => response.encode(out),
+            Self::Undecided(pinned, undecided) => frame!(out, 142, pinned, undecided),
+        }
+    }
+
+    fn decode(body: &[u8]) -> Result<Self, WireError> {
+        let Some(input) = &mut body.strip_prefix(&[142]) else {
+            return Response::decode(body).map(Self::Common);
+        };
+        let response = Self::Undecided(Field::take(input)?, Field::take(input)?);
+        check(input.is_empty(), "the response has trailing bytes").map(|()| response)
     }
 }
 

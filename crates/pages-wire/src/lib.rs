@@ -30,6 +30,8 @@
 #![forbid(unsafe_code)]
 
 pub mod board;
+#[doc(hidden)]
+pub mod chain;
 mod codec;
 #[doc(hidden)]
 pub mod directory;

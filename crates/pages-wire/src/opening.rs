@@ -26,12 +26,12 @@ pub enum Opening {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::Message;
     use singleton::{Action, Reply, Request};
 
-    fn check<M: Message + PartialEq + std::fmt::Debug>(message: &M, body: &[u8]) {
+    pub(crate) fn check<M: Message + PartialEq + std::fmt::Debug>(message: &M, body: &[u8]) {
         let mut frame = Vec::new();
         message.encode(&mut frame);
         assert_eq!(&frame[4..], body);

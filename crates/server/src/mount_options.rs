@@ -33,6 +33,9 @@ pub struct Mount {
     /// Whether a SQLite file at `path` becomes that database, unless it has data. Default: false.
     #[doc(hidden)]
     pub moves_in: bool,
+    /// Whether a transaction may begin before the previous commit on this node is durable.
+    #[doc(hidden)]
+    pub chains: bool,
 }
 
 impl Mount {
@@ -49,6 +52,7 @@ impl Mount {
             writer_timeout: sqlrep_node::PageServiceOptions::default().writer_timeout,
             database: None,
             moves_in: false,
+            chains: false,
         }
     }
 

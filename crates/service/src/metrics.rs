@@ -142,6 +142,7 @@ pub const METRICS: [(&str, &str); 101] = [
 /// Further metrics. The length of [`METRICS`] is part of its public type, so it can't grow.
 #[rustfmt::skip]
 const ADDED_METRICS: &[(&str, &str)] = &[
+    ("mount_chained_commits_total", "Commits with --mount-commits=chained that began before the previous commit was durable"),
     ("mount_check_failing", "1 while a mount has lost a file or its database, or its marker belongs to another cluster; /status shows the cause"),
     ("mount_check_failures_total", "Failed checks of this node's mounts"),
     ("mount_check_successes_total", "Successful checks of this node's mounts"),

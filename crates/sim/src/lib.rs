@@ -107,6 +107,7 @@ pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
     &machine::CHANGES,
     &client::leases::COUNTERS,
+    &client::pages::CHAINS,
     &client::singleton::COUNTERS,
     &bucket::EFFECTS,
     &initial_data::COUNTERS,

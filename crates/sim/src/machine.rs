@@ -150,6 +150,8 @@ pub(crate) struct SimulationConfig {
     pub(crate) feed: Option<FeedConfig>,
     /// Whether mounts use read leases.
     pub(crate) leases: bool,
+    /// Whether mounts have chained commits, and several clients that write at the same time.
+    pub(crate) chains: bool,
     /// Whether each machine has its own profile and leader priority.
     pub(crate) is_mixed: bool,
     /// Number of databases, including the default one.
@@ -199,6 +201,7 @@ impl SimulationConfig {
             // The feed requires the newest rules.
             feed: (!is_upgraded && seed % 3 != 2).then(|| FeedConfig::generate(seed, file_loads)),
             leases: Random::new(seed, "leases").chance(75),
+            chains: Random::new(seed, "chains").chance(50),
             is_mixed: Random::new(seed, "mixed").chance(30),
             databases: match !is_upgraded && matches!(seed % 11, 2 | 4 | 8 | 9) {
                 true => DATABASES.len(),

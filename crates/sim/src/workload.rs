@@ -91,6 +91,7 @@ impl Workload {
     fn page_options(&self) -> (PageServiceOptions, Option<Shared>) {
         let mut options = PageServiceOptions::default();
         options.writer_timeout = pages::WRITER_TIMEOUT;
+        options.chains = self.machine.shape.chains;
         let shared = (self.machine.shape.leases).then(|| Shared::attach(&mut options));
         (options, shared)
     }
@@ -102,6 +103,9 @@ impl Workload {
         // Each start ends the open locking transactions, which other seeds must leave alone.
         if matches!(self.world.seed % 7, 0 | 1 | 4) {
             tasks.spawn(self.client(CLIENTS + 5).supervise(service.clone()));
+        }
+        for number in (CLIENTS + 6..CLIENTS + 8).filter(|_| self.machine.shape.chains) {
+            tasks.spawn(self.client(number).run_on_pages(service.clone()));
         }
         tasks.spawn(self.client(CLIENTS).run_on_pages(service));
     }

@@ -9,6 +9,14 @@ fn simulation_finds_no_violation() {
     assert!(report.counts["page commits"] > 20, "{:?}", report.counts);
 }
 
+/// Rule 51: transactions on undecided commits are linearizable together with all other clients.
+#[test]
+fn chained_commits_are_linearizable() {
+    let report = sqlrep_sim::run(7);
+    assert_eq!(report.problems, Vec::<String>::new());
+    assert!(report.counts["chained commits"] > 0, "{:?}", report.counts);
+}
+
 /// Rule 48: reads under leases are linearizable together with all other clients.
 #[test]
 fn reads_under_leases_are_linearizable() {

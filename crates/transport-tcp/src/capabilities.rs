@@ -21,6 +21,9 @@ pub struct Capabilities {
     /// Whether the node supports replicated users, and compares its secrets with other nodes.
     #[doc(hidden)]
     pub users: bool,
+    /// Whether the node, as the leader, accepts chains of commits.
+    #[doc(hidden)]
+    pub chains: bool,
     /// The node's preference for being the leader.
     pub leader_priority: i32,
     /// The memory that the node can provide for a write.
@@ -50,6 +53,7 @@ impl Capabilities {
             leases: find("leases").is_some(),
             singletons: find("singletons").is_some(),
             users: find("users").is_some(),
+            chains: find("chains").is_some(),
             leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
             sql_memory_bytes: find("memory").and_then(|value| value.parse().ok()),
             rules: find("rules").and_then(|value| value.parse().ok()),
@@ -75,6 +79,7 @@ impl Capabilities {
             self.leases.then(|| "+leases".to_owned()),
             self.singletons.then(|| "+singletons".to_owned()),
             self.users.then(|| "+users".to_owned()),
+            self.chains.then(|| "+chains".to_owned()),
             (self.leader_priority != 0).then(|| format!("+priority.{}", self.leader_priority)),
             self.sql_memory_bytes
                 .map(|bytes| format!("+memory.{bytes}")),
@@ -99,6 +104,7 @@ mod tests {
             leases: true,
             singletons: false,
             users: false,
+            chains: false,
             leader_priority: -2,
             sql_memory_bytes: Some(32),
             rules: Some(8),
@@ -114,6 +120,7 @@ mod tests {
             "v1+extensions",
             "v1+singletons",
             "v1+users",
+            "v1+chains",
             "v1+loads+rules.4",
         ] {
             assert_eq!(Capabilities::decode(text).encode("v1", None), text);

@@ -50,7 +50,7 @@ pub use error::PageModeError;
 pub use machine::PageMachine;
 pub use metadata::last_stamp;
 #[doc(hidden)]
-pub use page_commit::DATABASE_FULL;
+pub use page_commit::{DATABASE_FULL, is_routine_header};
 pub use page_commit::{PageChunk, PageCommit, StagedPages};
 pub use page_set::{
     AppliedPageSet, Base, ENCODE_BYTES_MAX, NewPage, PART_BYTES_MAX, PART_IMAGE_BYTES_MAX,

@@ -275,6 +275,7 @@ test_pages! {
     tutorial_runs_from_start_to_end: "docs/tutorial.md", [];
     installation_examples_match: "docs/install.md", [];
     mount_guide_runs_from_start_to_end: "docs/applications/mounts.md", [];
+    group_commit_examples_match: "docs/applications/group-commit.md", [];
     failover_guide_runs_from_start_to_end: "docs/applications/failover.md", [];
     directory_examples_match: "docs/applications/directories.md", [];
     database_examples_match: "docs/applications/databases.md", [];

@@ -4,7 +4,7 @@
 //! Each doc comment is the flag's help. It must end with the default, because
 //! `cargo xtask settings` generates `docs/reference/settings.md` from it.
 
-use super::mount::{Begin, FileMode, NamedPath, Reads};
+use super::mount::{Begin, Commits, FileMode, NamedPath, Reads};
 use super::values::{
     DiscoMode, Memory, Mode, Profile, Setting, deserialize_node_id, parse_node_id,
 };
@@ -132,6 +132,11 @@ pub(crate) struct NodeArguments {
     /// applications should use immediate. Default: deferred
     #[arg(long, env = "SQLREP_MOUNT_BEGIN", value_name = "WHEN", help_heading = MOUNTS)]
     pub(crate) mount_begin: Option<Begin>,
+
+    /// Whether concurrent transactions on this node's mounts are replicated together. Default:
+    /// separate
+    #[arg(long, env = "SQLREP_MOUNT_COMMITS", value_name = "HOW", help_heading = MOUNTS)]
+    pub(crate) mount_commits: Option<Commits>,
 
     /// Permissions of a mount's files: 0660 gives the group of their directory access to the
     /// database, and 0666 everyone who can enter that directory. Default: 0600; only the node's

@@ -32,6 +32,16 @@ pub(crate) enum Begin {
     Immediate,
 }
 
+/// The value of `--mount-commits`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Commits {
+    /// A writer begins once the previous commit is durable
+    Separate,
+    /// A writer begins at once, and can see a commit that is lost with its node
+    Chained,
+}
+
 /// The value of `--mount-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
@@ -134,6 +144,7 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
             mount.reads = MountReads::Local;
         }
         mount.leases = arguments.mount_reads == Some(Reads::Lease);
+        mount.chains = arguments.mount_commits == Some(Commits::Chained);
         if arguments.mount_begin == Some(Begin::Immediate) && !read_only {
             mount.begin = BeginMode::Immediate;
         }

@@ -22,6 +22,7 @@ pub(crate) type ResponseOf<M> = QueueResponse<KeyedOf<M>, <M as StateMachine>::R
 /// Makes the changes of a transaction that didn't run in the epoch.
 pub(crate) type CommitJob<M> =
     Box<dyn FnOnce(&mut <M as StateMachine>::Epoch) -> Step<<M as StateMachine>::Reply> + Send>;
+pub(crate) type Follower<M> = (CommitJob<M>, Waiting<M>);
 type ProposedOf<M> = Proposed<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
 
 /// A request to commit, from an interactive transaction to the proposer.
@@ -29,6 +30,8 @@ pub(crate) struct CommitCall<M: StateMachine> {
     /// The changes to propose, or `None` to commit the transaction that is open in the epoch.
     pub(super) job: Option<CommitJob<M>>,
     pub(super) key: Option<Key>,
+    /// Further changes for the same entry. Each is made only if the previous ones were.
+    pub(super) followers: Vec<Follower<M>>,
     pub(super) to: oneshot::Sender<Result<ProposedOf<M>, WriteError>>,
 }
 

@@ -235,6 +235,11 @@ impl Host for Connection {
         order
     }
 
+    fn has_only_main(&self) -> bool {
+        // The second name is always `temp`, unless SQLite is too old to list any.
+        self.db().is_some_and(|db| self.schemas(db).count() == 2)
+    }
+
     fn knows_schema(&self) -> bool {
         self.db().is_some_and(|db| !self.schema(db).is_null())
     }

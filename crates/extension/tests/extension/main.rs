@@ -8,6 +8,7 @@
 
 mod application;
 mod attached;
+mod chains;
 mod faults;
 mod loading;
 mod pragmas;

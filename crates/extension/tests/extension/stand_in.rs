@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::{
     Commit, CommitKey, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Marker, Message, OFFER_TIME,
@@ -48,6 +49,8 @@ pub(crate) struct Shared {
     pub reads: usize,
     /// The level of the last `Begin` request.
     pub level: Option<Level>,
+    /// Whether the newest commit is hidden from all but the next writer, until [`Self::decide`].
+    pub is_undecided: bool,
     /// The states of the current generation, with their pages.
     states: Vec<(State, Images)>,
     outcomes: HashMap<CommitKey, State>,
@@ -72,7 +75,16 @@ fn pages(images: &Images, numbers: impl IntoIterator<Item = u32>) -> Pages {
 
 impl Shared {
     fn newest(&self) -> &(State, Images) {
-        self.states.last().unwrap()
+        &self.states[self.states.len() - 1 - usize::from(self.is_undecided)]
+    }
+
+    /// Keeps or discards the undecided commit.
+    pub(crate) fn decide(&mut self, succeeds: bool) {
+        self.is_undecided = false;
+        if !succeeds {
+            let (lost, _) = self.states.pop().unwrap();
+            self.outcomes.retain(|_, state| *state != lost);
+        }
     }
 
     pub(crate) fn claims(&self) -> usize {
@@ -106,7 +118,7 @@ impl Shared {
         self.replace(self.newest().1.clone());
     }
 
-    fn send(&self, client: u32, response: &Response) {
+    fn send(&self, client: u32, response: &impl Message) {
         let mut frame = Vec::new();
         response.encode(&mut frame);
         // The client's own thread notices a closed socket.
@@ -171,6 +183,39 @@ impl Shared {
         })
     }
 
+    fn begin_writing(&mut self, client: u32, level: Level, since: Option<State>) -> AnyResponse {
+        if !self.holds_writer(client) {
+            return Response::Outdated.into();
+        }
+        (self.level, self.offer_end) = (Some(level), None);
+        match (self.begin(since), self.states.last()) {
+            (Response::Pinned(pinned), Some((state, images))) if self.is_undecided => {
+                let key = self.outcomes.iter().find(|(_, after)| *after == state);
+                let is_new = |n: &u32| {
+                    let at = *n as usize - 1;
+                    self.newest().1.get(at) != Some(&images[at])
+                };
+                let undecided = Undecided {
+                    state: State {
+                        term: 0,
+                        index: pinned.state.index,
+                        ..*state
+                    },
+                    predecessor: *key.unwrap().0,
+                    pages: pages(images, (1..=state.pages).filter(is_new)),
+                };
+                AnyResponse::Undecided(
+                    Pinned {
+                        counter: 0,
+                        ..pinned
+                    },
+                    undecided,
+                )
+            }
+            (response, _) => response.into(),
+        }
+    }
+
     fn read(&mut self, state: State, first: u32, count: u32) -> Response {
         self.reads += 1;
         assert!(count as usize * state.page_size as usize <= IMAGE_BYTES_MAX);
@@ -233,10 +278,18 @@ impl Shared {
     }
 
     /// Handles a request. Returns `None` to close the connection.
-    fn handle(&mut self, client: u32, request: Request, written: &mut Pages) -> Option<()> {
+    fn handle(&mut self, client: u32, request: AnyRequest, written: &mut Pages) -> Option<()> {
         if self.is_down || !self.clients.contains_key(&client) {
             return None;
         }
+        let request = match request {
+            AnyRequest::Common(request) => request,
+            AnyRequest::BeginWriting { level, since } => {
+                let response = self.begin_writing(client, level, since);
+                self.send(client, &response);
+                return Some(());
+            }
+        };
         let response = match request {
             Request::Hello(hello) => Response::Welcome(Welcome {
                 read_only: self.is_read_only,
@@ -277,10 +330,13 @@ impl Shared {
                 self.release(client);
                 response?
             }
-            Request::Settle { key, .. } => match self.outcomes.contains_key(&key) {
-                true => Response::Committed(None),
-                false => Response::NotCommitted,
-            },
+            Request::Settle { key, .. } => {
+                self.release(client);
+                match self.outcomes.contains_key(&key) {
+                    true => Response::Committed(None),
+                    false => Response::NotCommitted,
+                }
+            }
             Request::Status => Response::Status("node: stand-in\n".into()),
         };
         self.send(client, &response);
@@ -368,7 +424,7 @@ fn serve(shared: &Mutex<Shared>, client: u32, mut stream: UnixStream) {
     lock().clients.insert(client, stream.try_clone().unwrap());
     let (mut buffer, mut written) = (Vec::new(), Pages::default());
     let mut next = read_message(&mut stream, &mut buffer).map(|opening| match opening {
-        Opening::Hello(hello, None) => Request::Hello(hello),
+        Opening::Hello(hello, None) => AnyRequest::Common(Request::Hello(hello)),
         other => panic!("{other:?}"),
     });
     while let Ok(request) = next {

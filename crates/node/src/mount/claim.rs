@@ -1,8 +1,11 @@
 //! A connection's claim on the cluster's writer, which ends when the client's time is up.
 
-use super::seat::{HoldAt, Seat, Turn};
+use super::chain::Chain;
+use super::line::{Line, Place, Turn};
+use super::seat::{Seat, Wait};
 use super::state::Mounts;
 use sqlrep_core::{NodeId, WriteError};
+use sqlrep_env::Lock;
 use sqlrep_pages_wire::Hello;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,13 +43,18 @@ impl Client {
 pub(super) struct Claim {
     mounts: Arc<Mounts>,
     client: Arc<Client>,
-    seat: Arc<Seat>,
+    line: Arc<Line>,
+    place: Option<Place>,
+    /// The task that enforces the time limit can take the turn away.
+    turn: Arc<Lock<Option<Turn>>>,
     kept: Option<Kept>,
 }
 
 /// The time until which the client may keep the writer, and the task that enforces it.
 struct Kept {
     until: Instant,
+    /// Whether the client has been told that it has the writer.
+    is_in_use: bool,
     /// Set by whichever comes first: the task ends the hold, or the connection extends it. The two
     /// run on different threads, so comparing the time can't decide that.
     is_decided: Arc<AtomicBool>,
@@ -54,9 +62,11 @@ struct Kept {
 }
 
 impl Claim {
-    pub(super) fn new(mounts: Arc<Mounts>, client: Arc<Client>) -> Self {
+    pub(super) fn new(mounts: Arc<Mounts>, client: Arc<Client>, line: Arc<Line>) -> Self {
         Self {
-            seat: Seat::new(mounts.clone(), client.description.clone()),
+            line,
+            place: None,
+            turn: Arc::default(),
             mounts,
             client,
             kept: None,
@@ -81,21 +91,81 @@ impl Claim {
         self.has_writer() && self.kept.as_ref().is_some_and(cancel)
     }
 
+    /// Turns an offer of the writer into its use. Returns false if the claim has neither.
+    pub(super) fn accept_offer(&mut self, limit: Duration) -> bool {
+        if self.kept.as_ref().is_some_and(|kept| kept.is_in_use) {
+            return self.has_writer() && self.turn.lock().is_some();
+        }
+        let has_offer = self.cancel_limit();
+        if has_offer {
+            self.keep(limit, true);
+        }
+        has_offer
+    }
+
+    /// Returns the commits that the client's turn follows.
+    pub(super) fn chain(&self) -> Option<Arc<Chain>> {
+        self.turn.lock().as_ref()?.chain.clone()
+    }
+
+    /// Waits until the commits that the client's turn follows are decided.
+    pub(super) async fn finish_chain(&self) {
+        if let Some(chain) = self.chain() {
+            chain.finish().await;
+        }
+    }
+
+    fn seat(&self) -> Option<Arc<Seat>> {
+        Some(self.turn.lock().as_ref()?.seat.clone())
+    }
+
     /// Joins the queue if necessary, and waits for the writer. While another transaction is ahead,
-    /// each call returns after a short time, and the next call must follow promptly.
+    /// a call may return early, and the next call must follow promptly.
     ///
-    /// This method is cancel safe. Every error leaves the claim without the writer.
-    pub(super) async fn wait(&mut self, deadline: Instant) -> Result<Turn, WriteError> {
+    /// This method is cancel safe. After an error, the caller must release the claim.
+    pub(super) async fn wait(&mut self, deadline: Instant) -> Result<Wait, WriteError> {
         if self.kept.is_some() {
             self.abandon();
         }
-        self.seat.wait(deadline).await
+        if self.join_line() {
+            return Ok(Wait::Queued);
+        }
+        self.wait_for_turn().await;
+        match self.chain() {
+            Some(_) => Ok(Wait::Passed),
+            None => self.seat().ok_or(WriteError::NotDone)?.wait(deadline).await,
+        }
+    }
+
+    /// Joins the line, unless the claim is in it. Returns whether it has joined after others.
+    fn join_line(&mut self) -> bool {
+        if self.place.is_some() || self.turn.lock().is_some() {
+            return false;
+        }
+        match self.line.join(&self.mounts) {
+            Ok(turn) => self.begin_turn(turn),
+            Err(place) => self.place = Some(place),
+        }
+        self.place.is_some()
+    }
+
+    async fn wait_for_turn(&mut self) {
+        if let Some(place) = &mut self.place {
+            let turn = place.turn().await;
+            self.place = None;
+            self.begin_turn(turn);
+        }
+    }
+
+    fn begin_turn(&self, turn: Turn) {
+        turn.seat.client.lock().clone_from(&self.client.description);
+        *self.turn.lock() = Some(turn);
     }
 
     /// Keeps the writer for `limit` from now on. If `is_in_use`, the client has been told that it
     /// has the writer, and reaching the limit is reported.
     pub(super) fn keep(&mut self, limit: Duration, is_in_use: bool) {
-        let seat = self.seat.clone();
+        let (seat, chain, turn) = (self.seat(), self.chain(), self.turn.clone());
         let until = Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()));
         let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
@@ -103,16 +173,20 @@ impl Claim {
         let (mut task, is_decided) = (JoinSet::new(), Arc::<AtomicBool>::default());
         let was_extended = is_decided.clone();
         task.spawn(async move {
-            let has_ended = timeout_at(until, seat.keep(until)).await.is_ok();
+            let keep = async {
+                if let Some(chain) = chain {
+                    chain.decided().await;
+                }
+                if let Some(seat) = seat {
+                    seat.keep(until).await;
+                }
+            };
+            // If the hold ends early, the commit obtains the writer again.
+            let has_ended = timeout_at(until, keep).await.is_ok();
             if was_extended.swap(true, Ordering::AcqRel) {
                 return;
             }
-            if has_ended {
-                // The hold has ended early. The commit will obtain the writer again.
-                mounts.forget_writer_process(&client);
-                return;
-            }
-            if is_in_use {
+            if is_in_use && !has_ended {
                 mounts.node.writer_timeouts.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(
                     client = %client.description,
@@ -121,29 +195,32 @@ impl Claim {
                 );
             }
             mounts.forget_writer_process(&client);
-            if let Some(at) = seat.take() {
-                // The client's next request aborts this task, and would withdraw the call.
-                mounts.abandon_hold(at);
+            let turn = turn.lock().take();
+            if let Some(turn) = turn {
+                // The client's next request aborts this task, and would withdraw a call.
+                turn.abandon();
             }
         });
         self.kept = Some(Kept {
             until,
+            is_in_use,
             is_decided,
             _task: task,
         });
     }
 
-    /// Obtains the writer unless the claim has it, and returns the hold, which is no longer
-    /// renewed. If the commit fails, the next call reclaims the writer.
-    pub(super) async fn take_for_commit(
-        &mut self,
-        deadline: Instant,
-    ) -> Result<HoldAt, WriteError> {
-        if self.kept.is_some() && !self.has_writer() {
+    /// Takes the turn, whose hold is no longer renewed. Waits for it if the client has lost it.
+    pub(super) async fn take_for_commit(&mut self, deadline: Instant) -> Result<Turn, WriteError> {
+        if self.kept.is_some() && !self.cancel_limit() {
             self.abandon();
         }
         self.stop_keeping();
-        self.seat.take_granted(deadline).await
+        self.join_line();
+        let since = Instant::now();
+        let waited = timeout_at(deadline, self.wait_for_turn()).await;
+        let turn = waited.ok().and_then(|()| self.turn.lock().take());
+        let waited = since.elapsed();
+        turn.ok_or(WriteError::Expired { waited })
     }
 
     fn stop_keeping(&mut self) {
@@ -153,25 +230,25 @@ impl Claim {
         self.kept = None;
     }
 
-    /// Ends the transaction's turn, and returns its hold.
-    fn leave(&mut self) -> Option<HoldAt> {
+    /// Leaves the line, and returns the turn if it had come.
+    fn leave(&mut self) -> Option<Turn> {
         self.stop_keeping();
-        // The aborted task may still be running on another thread, so it keeps the old seat.
-        let seat = Seat::new(self.mounts.clone(), self.client.description.clone());
-        std::mem::replace(&mut self.seat, seat).take()
+        self.place = None;
+        // The aborted task may still be running on another thread, so it keeps the old cell.
+        std::mem::take(&mut self.turn).lock().take()
     }
 
     /// Leaves the queue or releases the writer, and waits until the leader has done so.
     pub(super) async fn release(&mut self) {
-        if let Some(at) = self.leave() {
+        if let Some(at) = self.leave().and_then(Turn::end) {
             self.mounts.release_hold(at).await;
         }
     }
 
     /// Like [`release`](Self::release), but doesn't wait.
     fn abandon(&mut self) {
-        if let Some(at) = self.leave() {
-            self.mounts.abandon_hold(at);
+        if let Some(turn) = self.leave() {
+            turn.abandon();
         }
     }
 }

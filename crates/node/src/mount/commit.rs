@@ -1,27 +1,25 @@
-//! Collects the pages of a commit, sends them to the leader, and determines the outcome of a commit
-//! whose response was lost.
+//! Collects the pages of a commit, adds it to a chain, and determines the outcome of a commit whose
+//! response was lost.
 
+use super::chain::{Chain, Decision};
 use super::claim::Claim;
-use super::holds::Fenced;
-use super::seat::{HoldAt, back_off, is_transient};
+use super::head::Head;
+use super::holds::PendingCommit;
+use super::line::Turn;
 use super::state::Mounts;
 use super::unavailable;
 use super::workers::PageWorkers;
-use crate::peer::{Chunk, CommitHeader, Progress, WriterCall, commit_key};
+use crate::peer::{CommitHeader, CommitTerms, commit_key};
 use crate::session::{Recorded, settle};
-use sqlrep_core::{EntryId, LogIndex, WriteError};
+use sqlrep_core::{LogIndex, WriteError};
+use sqlrep_pages_wire::chain::is_undecided;
 use sqlrep_pages_wire::{
     Commit, CommitKey, Failure, FailureKind, Pages, Response, State, commit_time,
 };
 use sqlrep_wal_sm::{DATABASE_FULL, PageChunk, StagedPages};
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
-
-/// Maximum number of chunks in one call to the leader, which makes at most 2 MiB.
-const CHUNKS_PER_CALL: usize = 8;
+use tokio::time::Instant;
 
 /// The pages that a client has sent for its next commit.
 #[derive(Default)]
@@ -104,17 +102,44 @@ impl Mounts {
         };
         let bytes = written.count * u64::from(self.storage.store().page_size().bytes());
         let deadline = Instant::now() + commit_time(wait_max, bytes);
-        let committed = async {
-            let pages = Arc::new(written.verify(&commit)?);
-            self.replicate_pages(claim, header, &pages, deadline).await
+        let terms = CommitTerms {
+            header,
+            generation: claim.generation(),
+            is_chained: is_undecided(&commit.base),
         };
-        let at = committed.await.map_err(|error| write_failure(&error))?;
-        self.node.commits.fetch_add(1, Ordering::Relaxed);
-        let time_left = deadline.saturating_duration_since(Instant::now());
-        self.expose_commit(at.index, time_left.min(wait_max)).await;
-        Ok(Response::Committed(
-            self.reader.state_after(at, commit.size),
-        ))
+        let failed = |error| write_failure(&error);
+        let pages = Arc::new(written.verify(&commit).map_err(failed)?);
+        let turn = claim.take_for_commit(deadline).await.map_err(failed)?;
+        let commit = PendingCommit { terms, pages };
+        let decision = self.commit_in_turn(turn, commit, (deadline, wait_max));
+        decision.await.map(Response::Committed)
+    }
+
+    /// Adds `commit` to the chain that precedes `turn`, or else begins a chain and sends it.
+    async fn commit_in_turn(
+        self: &Arc<Self>,
+        mut turn: Turn,
+        mut commit: PendingCommit,
+        limits: (Instant, Duration),
+    ) -> Decision {
+        if let Some(chain) = turn.chain.clone() {
+            commit = match chain.append(commit, self) {
+                Ok(outcome) => {
+                    turn.abandon();
+                    return outcome.decision().await;
+                }
+                Err(commit) => commit,
+            };
+            chain.finish().await;
+        }
+        let seat = turn.seat.clone();
+        let may_grow = turn.may_pass() && seat.has_hold() && self.peers.support_chains();
+        let head = may_grow.then(|| Head::begin(&commit, self)).flatten();
+        let (sender, outcome) = Chain::begin(commit, head);
+        turn.chain = Some(sender.chain.clone());
+        turn.abandon();
+        self.send_chain(sender, &seat, limits).await;
+        outcome.decision().await
     }
 
     /// Fails if a transaction began before this database got its name. A fork would otherwise
@@ -129,110 +154,6 @@ impl Mounts {
         }
     }
 
-    /// Makes attempts until one of them succeeds, or fails for a lasting reason (invariant 2).
-    async fn replicate_pages(
-        self: &Arc<Self>,
-        claim: &mut Claim,
-        header: CommitHeader,
-        pages: &Arc<StagedPages>,
-        deadline: Instant,
-    ) -> Result<EntryId, WriteError> {
-        let mut unknown = None;
-        let attempts = async {
-            loop {
-                let at = claim.take_for_commit(deadline).await?;
-                let fenced = (header, claim.generation());
-                let sent = timeout_at(deadline, self.send_commit(at, fenced, pages)).await;
-                let error = match sent {
-                    Ok(Ok(entry)) => return Ok(entry),
-                    Ok(Err(error)) => error,
-                    Err(_) => WriteError::Unknown {
-                        cause: "a majority of the nodes didn't confirm the commit in time".into(),
-                    },
-                };
-                self.abandon_hold(at);
-                match error {
-                    // If the client had to settle this attempt, it would lose its turn.
-                    WriteError::Unknown { .. } => unknown = Some(error.clone()),
-                    _ if is_transient(&error) => {}
-                    _ => return Err(error),
-                }
-                back_off(error, deadline).await?;
-            }
-        };
-        let result = attempts.await;
-        result.map_err(|error| unknown.unwrap_or(error))
-    }
-
-    async fn send_commit(
-        &self,
-        HoldAt { leader, hold }: HoldAt,
-        (commit, generation): Fenced,
-        pages: &Arc<StagedPages>,
-    ) -> Result<EntryId, WriteError> {
-        let progress = if leader == self.peers.node {
-            self.node
-                .holds
-                .commit_hold(hold, (commit, generation), pages.clone())
-                .await?
-        } else {
-            let (mut first, count) = (0, pages.chunk_count());
-            while count - first > CHUNKS_PER_CALL {
-                let chunks = self
-                    .read_chunks(pages, first..first + CHUNKS_PER_CALL)
-                    .await?;
-                let staged = self.call_writer(leader, WriterCall::Stage { hold, chunks });
-                // Nothing is proposed before the last call, whatever happened to this one.
-                staged.await.map_err(|error| match error.is_rejection() {
-                    true => error,
-                    false => WriteError::NotDone,
-                })?;
-                first += CHUNKS_PER_CALL;
-            }
-            let chunks = self.read_chunks(pages, first..count).await?;
-            let call = match generation {
-                None => WriterCall::Commit {
-                    hold,
-                    chunks,
-                    commit,
-                },
-                Some(generation) => WriterCall::FencedCommit {
-                    hold,
-                    chunks,
-                    commit,
-                    generation,
-                },
-            };
-            self.call_writer(leader, call).await?
-        };
-        match progress {
-            Progress::Committed(at) => Ok(at),
-            other => Err(WriteError::Unknown {
-                cause: format!("the leader responded to a commit with {other:?}"),
-            }),
-        }
-    }
-
-    async fn read_chunks(
-        &self,
-        pages: &Arc<StagedPages>,
-        positions: Range<usize>,
-    ) -> Result<Vec<Chunk>, WriteError> {
-        let (has_spilled, pages) = (pages.has_spilled(), pages.clone());
-        let read = move || {
-            let chunks = positions.map(|position| pages.chunk(position));
-            let chunks = chunks.map(|chunk| chunk.map(|chunk| (chunk.numbers, chunk.images)));
-            let chunks = chunks.collect::<Result<_, _>>();
-            chunks.map_err(|error| WriteError::Failed {
-                what: format!("failed to read the transaction's pages: {error}"),
-            })
-        };
-        match has_spilled {
-            true => self.node.workers.run(read).await?,
-            false => read(),
-        }
-    }
-
     /// Determines whether a commit took effect, and ensures that it can't take effect later.
     pub(super) async fn settle_commit(
         &self,
@@ -244,9 +165,11 @@ impl Mounts {
         let key = commit_key(key.0, LogIndex(base.index));
         // The look-up doesn't wait for the writer, and a commit that is found needs no fence.
         let recorded = match Box::pin(self.peers.member.find_key(&key)).await {
-            Ok(Some((at, None))) => {
+            Ok(Some((at, reply))) if reply.as_ref().is_none_or(|it| it.outcomes.is_empty()) => {
                 self.expose_commit(at.index, wait_max).await;
-                return Ok(Response::Committed(self.reader.state_if_newest(at)));
+                // A commit has a reply if others follow it in its entry.
+                let state = self.reader.state_if_newest(at).filter(|_| reply.is_none());
+                return Ok(Response::Committed(state));
             }
             Ok(_) => settle(&self.peers.member, &key, wait_max).await,
             Err(error) => return Err(unavailable(error)),
@@ -266,7 +189,7 @@ impl Mounts {
     }
 
     /// Ensures that every later transaction on this node sees the commit at `index` (invariant 3).
-    async fn expose_commit(&self, index: LogIndex, wait_max: Duration) {
+    pub(super) async fn expose_commit(&self, index: LogIndex, wait_max: Duration) {
         // The commit has succeeded even if this node can't apply it now. Reads then wait for it.
         drop(self.reader.wait_for_index(index, wait_max).await);
         self.reader.boards.require(index);

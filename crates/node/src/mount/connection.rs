@@ -2,19 +2,21 @@
 //! writer and its written pages.
 
 use super::boards::BoardId;
+use super::chain::{Decision, Outcome};
 use super::claim::{Claim, Client};
 use super::commit::{Written, write_failure};
 use super::frames::Frames;
-use super::reading::snapshot_lost;
-use super::seat::Turn;
+use super::reading::{Newest, snapshot_lost};
+use super::seat::Wait;
 use super::socket::Mount;
 use super::state::Mounts;
 use super::{GRACE, stopped};
 use sqlrep_core::{ClusterId, LogIndex};
+use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse};
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::{
-    Failure, FailureKind, Hello, Level, Message, OFFER_TIME, Request, Response, State, Welcome,
-    WireError,
+    CommitKey, Failure, FailureKind, Hello, Level, Message, OFFER_TIME, Request, Response, State,
+    Welcome, WireError,
 };
 use sqlrep_store::Pin;
 use std::sync::Arc;
@@ -35,6 +37,8 @@ pub(super) struct Connection {
     pin: PinOwner,
     claim: Claim,
     written: Written,
+    /// The last undecided commit that the open transaction has seen.
+    predecessor: Option<(CommitKey, Outcome)>,
     /// Keeps singletons off this node, if the client has an earlier library.
     earlier: Option<Arc<str>>,
 }
@@ -93,7 +97,7 @@ async fn receive<M: Message>(frames: &mut Frames) -> Result<M, Halt> {
 }
 
 /// Sends the response to a request. Returns whether the connection stays open.
-async fn respond(frames: &mut Frames, result: Result<Option<Response>, Halt>) -> bool {
+async fn respond(frames: &mut Frames, result: Result<Option<AnyResponse>, Halt>) -> bool {
     match result {
         Ok(None) => true,
         Ok(Some(response)) => frames.send(&response).await.is_ok(),
@@ -110,7 +114,7 @@ async fn serve_once(
     mount: &Mount,
     frames: &mut Frames,
     opening: Opening,
-) -> Result<Option<Response>, Halt> {
+) -> Result<Option<AnyResponse>, Halt> {
     let node = &mount.mounts.node;
     match opening {
         Opening::Supervise(_) if mount.options.read_only => {
@@ -128,7 +132,7 @@ async fn serve_once(
         Opening::Create => {}
         Opening::Earlier(_) | Opening::Hello(..) => unreachable!("a greeting opens a connection"),
     }
-    Ok(Some(Response::Status(String::new())))
+    Ok(Some(Response::Status(String::new()).into()))
 }
 
 impl Connection {
@@ -161,7 +165,7 @@ impl Connection {
             }
         };
         let mut connection = Self::open(mount.clone(), hello, generation);
-        let mut result = connection.welcome(is_earlier).map(Some);
+        let mut result = connection.welcome(is_earlier).map(|it| Some(it.into()));
         while respond(&mut frames, result).await {
             result = connection.handle_next(&mut frames, &mut stopping).await;
         }
@@ -174,8 +178,9 @@ impl Connection {
         let client = Arc::new(Client::new(&hello, generation, mounts.peers.node));
         let board = mount.board.filter(|_| hello.wants_slot);
         let slot = board.and_then(|board| Some((board, mounts.reader.boards.take_slot(board)?)));
+        let line = mount.line.clone().unwrap_or_default();
         Self {
-            claim: Claim::new(mounts.clone(), client.clone()),
+            claim: Claim::new(mounts.clone(), client.clone(), line),
             mount,
             mounts,
             client,
@@ -185,6 +190,7 @@ impl Connection {
                 None => PinOwner::Connection(None),
             },
             written: Written::default(),
+            predecessor: None,
             earlier: None,
         }
     }
@@ -236,10 +242,29 @@ impl Connection {
         &mut self,
         frames: &mut Frames,
         stopping: &mut watch::Receiver<bool>,
-    ) -> Result<Option<Response>, Halt> {
-        let wait_max = self.client.wait_max;
-        let (is_open, has_writer) = (self.transaction_test(), self.claim.has_writer());
+    ) -> Result<Option<AnyResponse>, Halt> {
+        let is_open = self.transaction_test();
         match unless_stopped(stopping, &is_open, receive(frames)).await? {
+            AnyRequest::Common(request) => {
+                let response = self.handle(request, frames, stopping, is_open).await?;
+                Ok(response.map(AnyResponse::Common))
+            }
+            AnyRequest::BeginWriting { level, since } => {
+                let begin = Box::pin(self.begin_writing(level, since));
+                unless_stopped(stopping, is_open, begin).await.map(Some)
+            }
+        }
+    }
+
+    async fn handle(
+        &mut self,
+        request: Request,
+        frames: &mut Frames,
+        stopping: &mut watch::Receiver<bool>,
+        is_open: impl Fn() -> bool,
+    ) -> Result<Option<Response>, Halt> {
+        let (wait_max, has_writer) = (self.client.wait_max, self.claim.has_writer());
+        match request {
             Request::Hello(_) => return Err(incompatible("the connection is already open")),
             Request::End => self.set_pin(None),
             Request::Write(_) if self.mount.options.read_only => {}
@@ -271,13 +296,19 @@ impl Connection {
                 let (mounts, claim) = (&self.mounts, &mut self.claim);
                 let committed = mounts.commit_pages(claim, (commit, written), wait_max);
                 let committed = Box::pin(committed).await;
-                self.claim.release().await;
+                self.release().await;
                 return Ok(Some(committed?));
             }
             Request::Settle { key, base } => {
                 self.check_writable()?;
                 // Settling may need the writer.
-                self.release().await;
+                match self.end_transaction().await.filter(|(it, _)| *it == key) {
+                    Some((_, Ok(_))) => return Ok(Some(Response::Committed(None))),
+                    Some((_, Err(failure))) if failure.kind != FailureKind::Unknown => {
+                        return Ok(Some(Response::NotCommitted));
+                    }
+                    _ => {}
+                }
                 let settled = self.mounts.settle_commit((key, base), wait_max);
                 return Ok(Some(Box::pin(settled).await?));
             }
@@ -324,19 +355,47 @@ impl Connection {
         }
     }
 
-    async fn begin(&mut self, level: Level, since: Option<State>) -> Result<Response, Halt> {
+    async fn pin_newest(&mut self, level: Level) -> Result<Newest, Halt> {
         self.set_pin(None);
         self.check_cluster()?;
+        let (leases, wait_max) = (self.mount.options.leases, self.client.wait_max);
         let newest = self
             .mounts
             .reader
-            .pin_newest(level, self.mount.options.leases, self.client.wait_max)
+            .pin_newest(level, leases, wait_max)
             .await?;
         self.set_pin(Some(newest.pin.clone()));
+        Ok(newest)
+    }
+
+    async fn begin(&mut self, level: Level, since: Option<State>) -> Result<Response, Halt> {
+        // A writer that can't use undecided pages has to wait until they are durable.
+        self.claim.finish_chain().await;
+        let newest = self.pin_newest(level).await?;
         let pinned = self.mounts.reader.describe_pin(newest, since).await;
         Ok(Response::Pinned(
             pinned.inspect_err(|_| self.set_pin(None))?,
         ))
+    }
+
+    async fn begin_writing(
+        &mut self,
+        level: Level,
+        since: Option<State>,
+    ) -> Result<AnyResponse, Halt> {
+        if !self.claim.accept_offer(self.mount.options.writer_timeout) {
+            return Ok(Response::Outdated.into());
+        }
+        if let Some(chain) = self.claim.chain() {
+            // The chain's commit will show that this state was the newest.
+            let newest = self.pin_newest(Level::Local).await?;
+            if let Some((undecided, outcome)) = chain.show(&newest.state) {
+                self.predecessor = Some((undecided.predecessor, outcome));
+                let pinned = self.mounts.reader.name_pin(&newest, since)?;
+                return Ok(AnyResponse::Undecided(pinned, undecided));
+            }
+        }
+        Ok(self.begin(level, since).await?.into())
     }
 
     async fn read(&mut self, state: State, first: u32, count: u32) -> Result<Response, Halt> {
@@ -370,19 +429,24 @@ impl Connection {
         offer: bool,
     ) -> Result<Response, Halt> {
         self.check_writable()?;
+        if base.is_some() {
+            self.claim.finish_chain().await;
+        }
         let mounts = self.mounts.clone();
         let is_outdated = |newest: State| base.is_some_and(|base| !base.has_same_pages(&newest));
         let newest = mounts.reader.newest_state();
         let is_hopeless =
             !offer && is_outdated(newest) && base.is_some_and(|base| base.index < newest.index);
+        let mut follows_chain = false;
         if !is_hopeless && !self.claim.cancel_limit() {
             let granted = self.wait_for_writer(frames).await;
             if !matches!(granted, Ok(true)) {
                 let released = self.release().await;
                 return granted.map(|_| released);
             }
+            follows_chain = base.is_some() && self.claim.chain().is_some();
         }
-        if !is_outdated(mounts.reader.newest_state()) {
+        if !follows_chain && !is_outdated(mounts.reader.newest_state()) {
             self.claim.keep(self.mount.options.writer_timeout, true);
             return Ok(Response::Granted);
         }
@@ -407,9 +471,10 @@ impl Connection {
                 },
             };
             match turn.map_err(|error| write_failure(&error))? {
-                Turn::Granted { index, checksum } => break (index, checksum),
-                Turn::Queued if is_queued => {}
-                Turn::Queued => {
+                Wait::Granted { index, checksum } => break (index, checksum),
+                Wait::Passed => return Ok(true),
+                Wait::Queued if is_queued => {}
+                Wait::Queued => {
                     is_queued = true;
                     let sent = frames.send(&Response::Queued).await;
                     sent.map_err(|_| Halt::Closed)?;
@@ -424,9 +489,17 @@ impl Connection {
     }
 
     async fn release(&mut self) -> Response {
+        self.end_transaction().await;
+        Response::Released
+    }
+
+    /// Releases the writer, and waits for the commits that the transaction has seen. Returns the
+    /// key of the last one, and what became of it.
+    async fn end_transaction(&mut self) -> Option<(CommitKey, Decision)> {
         self.written = Written::default();
         self.claim.release().await;
-        Response::Released
+        let (key, outcome) = self.predecessor.take()?;
+        Some((key, outcome.decision().await))
     }
 
     fn status(&self) -> Response {

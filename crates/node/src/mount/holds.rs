@@ -11,9 +11,13 @@ use super::GRACE;
 use super::workers::PageWorkers;
 use crate::WRITE_WAIT_MAX;
 use crate::machine::{Machine, Member, ModeEpoch};
-use crate::peer::{Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key};
+use crate::peer::{
+    Chunk, CommitHeader, CommitTerms, HoldId, Progress, WriterCall, WriterResult, commit_key,
+};
 use crate::settings::SharedSettings;
-use sqlrep_core::{LogIndex, ReserveOptions, Reserved, Step, WriteError};
+use sqlrep_core::{EntryId, LogIndex, ReserveOptions, Reserved, Step, WriteError};
+use sqlrep_replica::messages::kept_reply;
+use sqlrep_sql::Reply;
 use sqlrep_store::{Checksum, PageCount, Store};
 use sqlrep_wal_sm::{PageChunk, PageCommit, StagedPages};
 use std::collections::BTreeMap;
@@ -32,8 +36,45 @@ const POLL_MAX: Duration = Duration::from_millis(500);
 const NOT_ACTIVE: &str =
     "the transaction was rejected: the program isn't the active instance of its singleton";
 
-/// A commit, and the generation of a singleton that it requires.
-pub(super) type Fenced = (CommitHeader, Option<u64>);
+/// A commit whose pages are complete.
+#[derive(Clone)]
+pub(super) struct PendingCommit {
+    pub(super) terms: CommitTerms,
+    pub(super) pages: Arc<StagedPages>,
+}
+
+impl PendingCommit {
+    /// Adds the pages to the epoch's next entry. No change of the settings can come in between.
+    fn run(&self, epoch: &mut ModeEpoch, settings: &SharedSettings, is_last: bool) -> Step<Reply> {
+        let rejected = |what: &str| {
+            let what = what.to_owned();
+            Step::Refused(WriteError::Unsupported { what })
+        };
+        let ModeEpoch::Page(epoch) = epoch else {
+            return rejected("pages can't be committed in statement mode");
+        };
+        if !self.terms.is_admitted(&settings.get()) {
+            return rejected(NOT_ACTIVE);
+        }
+        let header = self.terms.header;
+        let commit = PageCommit {
+            base_index: match self.terms.is_chained {
+                true => LogIndex(u64::MAX),
+                false => header.base_index,
+            },
+            base_checksum: Checksum(header.base_checksum),
+            count: PageCount(header.size),
+        };
+        match epoch.commit_pages(&commit, &self.pages) {
+            // The stored reply tells a later settlement that the entry has further changes.
+            Step::Executed { reply, .. } if !is_last => Step::Executed {
+                key_reply: kept_reply(&reply),
+                reply,
+            },
+            step => step,
+        }
+    }
+}
 
 #[derive(Default)]
 struct Holds(Mutex<BTreeMap<HoldId, Hold>>);
@@ -183,8 +224,7 @@ impl HoldService {
                 chunks,
                 commit,
             } => {
-                let staged = self.stage_chunks(hold, chunks).await?;
-                self.commit_hold(hold, (commit, None), Arc::new(staged))
+                self.commit_one((member, store), hold, chunks, (commit, None))
                     .await
             }
             WriterCall::FencedCommit {
@@ -193,11 +233,36 @@ impl HoldService {
                 commit,
                 generation,
             } => {
-                let staged = Arc::new(self.stage_chunks(hold, chunks).await?);
-                self.commit_hold(hold, (commit, Some(generation)), staged)
+                self.commit_one((member, store), hold, chunks, (commit, Some(generation)))
                     .await
             }
+            WriterCall::CommitChain {
+                hold,
+                commits,
+                next,
+            } => {
+                let chain = self.stage_commits(hold, commits).await?;
+                let (at, count) = self.commit_hold((member, store), hold, chain, next).await?;
+                Ok(Progress::CommittedChain(at, count))
+            }
         }
+    }
+
+    async fn commit_one(
+        &self,
+        database: (&Member, &Arc<Store>),
+        id: HoldId,
+        chunks: Vec<Chunk>,
+        (header, generation): (CommitHeader, Option<u64>),
+    ) -> WriterResult {
+        let terms = CommitTerms {
+            header,
+            generation,
+            is_chained: false,
+        };
+        let chain = self.stage_commits(id, vec![(terms, chunks)]).await?;
+        let (at, _) = self.commit_hold(database, id, chain, None).await?;
+        Ok(Progress::Committed(at))
     }
 
     /// Returns the ID, the client and the age of each hold, and whether it has the writer.
@@ -271,34 +336,44 @@ impl HoldService {
         staged.ok_or(WriteError::NotDone)
     }
 
-    /// Commits `pages` and ends the hold.
-    pub(super) async fn commit_hold(
+    async fn stage_commits(
         &self,
         id: HoldId,
-        (header, generation): Fenced,
-        pages: Arc<StagedPages>,
-    ) -> WriterResult {
+        commits: Vec<(CommitTerms, Vec<Chunk>)>,
+    ) -> Result<Vec<PendingCommit>, WriteError> {
+        let mut chain = Vec::new();
+        for (terms, chunks) in commits {
+            let pages = Arc::new(self.stage_chunks(id, chunks).await?);
+            chain.push(PendingCommit { terms, pages });
+        }
+        Ok(chain)
+    }
+
+    /// See [`WriterCall::CommitChain`]. Returns the entry, and the number of commits that it has.
+    pub(super) async fn commit_hold(
+        &self,
+        database: (&Member, &Arc<Store>),
+        id: HoldId,
+        chain: Vec<PendingCommit>,
+        next: Option<(HoldId, String)>,
+    ) -> Result<(EntryId, usize), WriteError> {
         let writer = self.holds.remove(id).and_then(|hold| hold.writer);
         let mut writer = writer.ok_or(WriteError::NotDone)?;
-        let commit = PageCommit {
-            base_index: header.base_index,
-            base_checksum: Checksum(header.base_checksum),
-            count: PageCount(header.size),
-        };
-        let settings = self.settings.clone();
-        // No change of the settings can come between this job and its entry in the log.
-        let is_former = move |generation| !settings.get().has_generation(generation);
-        let job = move |epoch: &mut ModeEpoch| match epoch {
-            _ if generation.is_some_and(is_former) => Step::Refused(WriteError::Unsupported {
-                what: NOT_ACTIVE.to_owned(),
-            }),
-            ModeEpoch::Page(epoch) => epoch.commit_pages(&commit, &pages),
-            ModeEpoch::Statement(_) => Step::Refused(WriteError::Unsupported {
-                what: "pages can't be committed in statement mode".to_owned(),
-            }),
-        };
-        let key = commit_key(header.key, header.base_index);
-        let written = Box::pin(writer.commit_with(job, Some(&key), WRITE_WAIT_MAX)).await?;
-        Ok(Progress::Committed(written.at))
+        if let Some((next, client)) = next {
+            self.start_hold(database, next, client, true);
+            tokio::select! {
+                biased;
+                error = writer.lost() => return Err(error),
+                // If the queue is full, the successor's node asks again.
+                _ = self.wait_for_hold(next, |now| now != Progress::Waiting) => {}
+            }
+        }
+        let count = chain.len();
+        let jobs = Vec::from_iter((1..).zip(chain).map(|(number, commit)| {
+            let (settings, header) = (self.settings.clone(), commit.terms.header);
+            let job = move |epoch: &mut ModeEpoch| commit.run(epoch, &settings, number == count);
+            (job, commit_key(header.key, header.base_index))
+        }));
+        Box::pin(writer.commit_chain(jobs, WRITE_WAIT_MAX)).await
     }
 }

@@ -4,8 +4,8 @@
 //!
 //! ```text
 //!   application ─► connection ─┬─ read:   permit ─► pin ─► pages          (reading, boards)
-//!                              └─ write:  claim ──► hold on the leader    (claim, seat, holds)
-//!                                         commit ─► one log entry ─► applied here ─► response
+//!                              ├─ write:  claim ──► hold on the leader    (line, seat, holds)
+//!                              └─ commit: chain ──► one log entry         (chain, sending)
 //! ```
 //!
 //! # Invariants
@@ -18,15 +18,19 @@
 //!    later on this node sees an older state.
 
 mod boards;
+mod chain;
 mod claim;
 mod commit;
 mod connection;
 mod frames;
+mod head;
 mod holds;
 mod leases;
+mod line;
 mod reading;
 mod reclaims;
 mod seat;
+mod sending;
 mod service;
 mod shared_cache;
 mod socket;

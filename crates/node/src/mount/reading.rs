@@ -54,7 +54,7 @@ fn at_least(state: State, applied: Option<EntryId>) -> State {
 /// The newest state, as a transaction begins with it.
 pub(super) struct Newest {
     pub(super) pin: Arc<Pin>,
-    state: State,
+    pub(super) state: State,
     /// The board's counter for this state.
     counter: u64,
 }
@@ -217,34 +217,48 @@ impl PageReader {
         self.wait_for_index(LogIndex(0), wait_max).await
     }
 
-    /// Describes a new pin to a client whose cache has the state `since`.
-    pub(super) async fn describe_pin(
+    /// Describes a new pin to a client whose cache has the state `since`. The description has no
+    /// pages, and doesn't let the client reuse the pin.
+    pub(super) fn name_pin(
         &self,
-        Newest {
-            pin,
-            state,
-            counter,
-        }: Newest,
+        newest: &Newest,
         since: Option<State>,
     ) -> Result<Pinned, Failure> {
+        let Newest { pin, state, .. } = newest;
+        self.follow_in_cache(pin)?;
         let changed: Option<Vec<u32>> = since
             .filter(|since| since.generation == state.generation)
-            .and_then(|since| match since.has_same_pages(&state) {
+            .and_then(|since| match since.has_same_pages(state) {
                 true => Some(Vec::new()),
                 false => pin.changed_after(since.index, Checksum(since.checksum)),
             })
             .filter(|changed| changed.len() <= CHANGED_PAGES_MAX)
             .map(|changed| changed.into_iter().map(PageNumber::get).collect());
+        Ok(Pinned {
+            state: *state,
+            counter: 0,
+            changed,
+            pages: Pages::default(),
+        })
+    }
+
+    /// Like [`name_pin`](Self::name_pin), with the counter and the pages that the client is likely
+    /// to need.
+    pub(super) async fn describe_pin(
+        &self,
+        newest: Newest,
+        since: Option<State>,
+    ) -> Result<Pinned, Failure> {
+        let (pinned, state) = (self.name_pin(&newest, since)?, newest.state);
         let few_max = FEW_PAGES_MAX.min(IMAGE_BYTES_MAX / state.page_size as usize);
-        let likely = match &changed {
+        let likely = match &pinned.changed {
             Some(changed) if changed.len() <= few_max => changed.clone(),
             _ => Vec::from_iter(1..=state.pages.min(1)),
         };
         Ok(Pinned {
-            state,
-            counter,
-            changed,
-            pages: self.read_pages(&pin, likely).await?,
+            counter: newest.counter,
+            pages: self.read_pages(&newest.pin, likely).await?,
+            ..pinned
         })
     }
 
@@ -263,6 +277,7 @@ impl PageReader {
             let message = format!("page {first} doesn't exist in a database of {last} pages");
             return Err(Failure::new(FailureKind::Rejected, message));
         }
+        self.follow_in_cache(pin)?;
         let pages = self.read_pages(pin, numbers).await?;
         // A scan reads ahead, so it saves few requests and would displace the other pages.
         if let Some(cache) = self.cache.get().filter(|_| count == 1) {
@@ -271,11 +286,13 @@ impl PageReader {
         Ok(pages)
     }
 
+    fn follow_in_cache(&self, pin: &Arc<Pin>) -> Result<(), Failure> {
+        let failed = |error| unavailable(format!("failed to write the shared cache: {error}"));
+        let follow = |cache: &SharedCache| cache.follow(pin, self.pinned_state(pin));
+        self.cache.get().map_or(Ok(()), follow).map_err(failed)
+    }
+
     async fn read_pages(&self, pin: &Arc<Pin>, numbers: Vec<u32>) -> Result<Pages, Failure> {
-        if let Some(cache) = self.cache.get() {
-            let failed = |error| unavailable(format!("failed to write the shared cache: {error}"));
-            cache.follow(pin, self.pinned_state(pin)).map_err(failed)?;
-        }
         if numbers.is_empty() {
             return Ok(Pages::default());
         }

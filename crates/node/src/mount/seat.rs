@@ -1,5 +1,5 @@
-//! One transaction's place in the writer's queue. It keeps the leader's hold alive, and follows the
-//! leadership from node to node.
+//! The place of one transaction, or of a chain, in the writer's queue. It keeps the leader's hold
+//! alive, and follows the leadership from node to node.
 //!
 //! A transaction that has had the writer *reclaims* it from a new leader, which delays all other
 //! writes for a moment. Any write that came first would make the transaction's commit fail.
@@ -9,6 +9,7 @@ use super::state::Mounts;
 use crate::WRITE_WAIT_MAX;
 use crate::peer::{self, HoldId, PeerRequest, PeerResponse, Progress, WriterCall, WriterResult};
 use sqlrep_core::{EntryId, LogIndex, NodeId, Retry, WriteError};
+use sqlrep_env::Lock;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -32,17 +33,19 @@ pub(super) struct HoldAt {
 }
 
 /// The result of waiting for the writer.
-pub(super) enum Turn {
+pub(super) enum Wait {
     /// Another transaction is ahead, or the leader is occupied for a long time.
     Queued,
     /// The claim has the writer, on the state with this log index and checksum.
     Granted { index: LogIndex, checksum: u64 },
+    /// Another client of this node has passed the writer on, after commits that are undecided.
+    Passed,
 }
 
 pub(super) struct Seat {
-    mounts: Arc<Mounts>,
-    /// A description of the client.
-    client: String,
+    pub(super) mounts: Arc<Mounts>,
+    /// A description of the client whose turn it is.
+    pub(super) client: Lock<String>,
     state: Mutex<State>,
     /// Set once the transaction has had the writer, so that the node can report that.
     writer: OnceLock<Arc<()>>,
@@ -82,11 +85,11 @@ pub(super) async fn back_off(error: WriteError, deadline: Instant) -> Result<(),
 }
 
 impl Seat {
-    pub(super) fn new(mounts: Arc<Mounts>, client: String) -> Arc<Self> {
+    pub(super) fn new(mounts: Arc<Mounts>) -> Arc<Self> {
         let state = Mutex::default();
         Arc::new(Self {
             mounts,
-            client,
+            client: Lock::default(),
             state,
             writer: OnceLock::new(),
         })
@@ -97,7 +100,7 @@ impl Seat {
     }
 
     /// See [`Claim::wait`](super::claim::Claim::wait).
-    pub(super) async fn wait(&self, deadline: Instant) -> Result<Turn, WriteError> {
+    pub(super) async fn wait(&self, deadline: Instant) -> Result<Wait, WriteError> {
         let mut since = Instant::now();
         loop {
             let error = match self.call_for_writer(deadline).await {
@@ -105,10 +108,10 @@ impl Seat {
                     self.writer.get_or_init(|| self.mounts.node.writers.clone());
                     let mut state = self.state();
                     (state.is_granted, state.reclaims) = (true, true);
-                    return Ok(Turn::Granted { index, checksum });
+                    return Ok(Wait::Granted { index, checksum });
                 }
-                Ok(Progress::Queued) => return Ok(Turn::Queued),
-                Ok(_) if since.elapsed() >= BUSY_AFTER => return Ok(Turn::Queued),
+                Ok(Progress::Queued) => return Ok(Wait::Queued),
+                Ok(_) if since.elapsed() >= BUSY_AFTER => return Ok(Wait::Queued),
                 Ok(_) if Instant::now() < deadline => continue,
                 Ok(_) => WriteError::Expired {
                     waited: since.elapsed(),
@@ -139,7 +142,10 @@ impl Seat {
         }
         let wait_max = deadline.saturating_duration_since(Instant::now());
         let leader = mounts.peers.member.leader(wait_max).await?;
-        let (hold, client) = (mounts.storage.env().entropy.next(), self.client.clone());
+        let (hold, client) = (
+            mounts.storage.env().entropy.next(),
+            self.client.lock().clone(),
+        );
         let term = mounts.peers.member.term().0;
         *self.state() = State {
             at: Some(HoldAt { leader, hold }),
@@ -158,7 +164,7 @@ impl Seat {
     async fn obtain(&self, deadline: Instant) -> Result<(), WriteError> {
         let since = Instant::now();
         while !self.state().is_granted {
-            if matches!(self.wait(deadline).await?, Turn::Queued) && Instant::now() >= deadline {
+            if matches!(self.wait(deadline).await?, Wait::Queued) && Instant::now() >= deadline {
                 let waited = since.elapsed();
                 return Err(WriteError::Expired { waited });
             }
@@ -215,7 +221,16 @@ impl Seat {
         state.at.take()
     }
 
-    fn abandon(&self) {
+    /// Continues with a hold that the leader has put at the front of its queue.
+    pub(super) fn follow(&self, at: HoldAt) {
+        self.state().at = Some(at);
+    }
+
+    pub(super) fn has_hold(&self) -> bool {
+        self.state().at.is_some()
+    }
+
+    pub(super) fn abandon(&self) {
         if let Some(at) = self.take() {
             self.mounts.abandon_hold(at);
         }
@@ -236,6 +251,7 @@ impl Mounts {
         let wait_max = match call {
             WriterCall::Commit { .. }
             | WriterCall::FencedCommit { .. }
+            | WriterCall::CommitChain { .. }
             | WriterCall::Stage { .. } => WRITE_WAIT_MAX + LEASE,
             _ => LEASE,
         };

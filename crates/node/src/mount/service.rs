@@ -6,6 +6,7 @@ use super::socket::{Mount, PageServiceOptions};
 use super::state::Mounts;
 use super::{boards, reclaims, stopped, unavailable};
 use crate::machine::Member;
+use crate::peer::Peers;
 use crate::{Mode, NodeError};
 use futures_util::future::BoxFuture;
 use sqlrep_core::DatabaseId;
@@ -17,6 +18,9 @@ use tokio::sync::{Semaphore, oneshot, watch};
 
 /// Maximum time that a stopping node waits for the transactions in progress.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
+
+/// Interval at which a node with chained commits asks for the releases that it doubts.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serves the connections of one socket to `libsqlrep`. It doesn't authenticate them.
 #[derive(Clone)]
@@ -85,9 +89,13 @@ impl PageService {
         if mounts.node.mark_mounted() {
             reclaims::allow(member.clone(), node_stop.subscribe());
         }
+        if options.chains && mounts.node.mark_chained() {
+            tokio::spawn(survey_releases(mounts.peers.clone(), node_stop.subscribe()));
+        }
         Ok(Self(Arc::new(Mount {
             mounts,
             board,
+            line: options.chains.then(Arc::default),
             connections: Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)),
             options,
             stopping: Arc::downgrade(&stop),
@@ -140,6 +148,21 @@ pub(crate) fn check_mode(mode: Mode) -> Result<(), NodeError> {
         Mode::Statement => Err(NodeError::refused(
             "a mount requires page mode, but this cluster uses statement mode",
         )),
+    }
+}
+
+/// Keeps the node informed of whether chains are safe, until it stops.
+async fn survey_releases(peers: Peers, mut stopping: watch::Receiver<bool>) {
+    let survey = async {
+        loop {
+            peers.survey_chains().await;
+            tokio::time::sleep(SURVEY_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = stopped(&mut stopping) => {}
+        () = survey => {}
     }
 }
 

@@ -1,6 +1,7 @@
 //! The options and the state of one socket.
 
 use super::boards::{BoardFile, BoardId};
+use super::line::Line;
 use super::shared_cache::CacheMemory;
 use super::state::Mounts;
 use std::sync::{Arc, Weak};
@@ -24,6 +25,9 @@ pub struct PageServiceOptions {
     /// Whether linearizable reads use a read lease.
     #[doc(hidden)]
     pub leases: bool,
+    /// Whether a transaction may begin before the previous commit on this node is durable.
+    #[doc(hidden)]
+    pub chains: bool,
     /// The memory that clients map as their shared cache. All sockets of a node must use the same.
     #[doc(hidden)]
     pub cache: Option<Arc<dyn CacheMemory>>,
@@ -37,6 +41,7 @@ impl Default for PageServiceOptions {
             connections_max: 4096,
             board: None,
             leases: false,
+            chains: false,
             cache: None,
         }
     }
@@ -47,6 +52,8 @@ pub(super) struct Mount {
     pub(super) mounts: Arc<Mounts>,
     pub(super) options: PageServiceOptions,
     pub(super) board: Option<BoardId>,
+    /// The writers, if their commits are chained.
+    pub(super) line: Option<Arc<Line>>,
     pub(super) connections: Semaphore,
     pub(super) stopping: Weak<watch::Sender<bool>>,
     /// Dropping it ends the task that watches a further database.

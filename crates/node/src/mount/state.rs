@@ -37,10 +37,13 @@ pub(crate) struct NodeMounts {
     /// The boards of the databases that are mounted with leases.
     leased: Mutex<Vec<Weak<Boards>>>,
     is_mounted: OnceLock<()>,
+    has_chains: OnceLock<()>,
     /// Each transaction that has had the writer keeps a clone.
     pub(super) writers: Arc<()>,
     pub(super) connections: AtomicU64,
     pub(super) commits: AtomicU64,
+    /// Number of commits that began before their predecessors were durable.
+    pub(super) chained_commits: AtomicU64,
     /// Number of reads that needed a round trip although their mount uses leases.
     lease_misses: Arc<AtomicU64>,
     pub(super) writer_timeouts: AtomicU64,
@@ -67,9 +70,11 @@ impl NodeMounts {
             databases: Mutex::default(),
             leased: Mutex::default(),
             is_mounted: OnceLock::new(),
+            has_chains: OnceLock::new(),
             writers: Arc::default(),
             connections: AtomicU64::new(0),
             commits: AtomicU64::new(0),
+            chained_commits: AtomicU64::new(0),
             lease_misses: Arc::default(),
             writer_timeouts: AtomicU64::new(0),
             writer_process: AtomicU64::new(0),
@@ -120,6 +125,11 @@ impl NodeMounts {
         self.is_mounted.set(()).is_ok()
     }
 
+    /// Returns whether this is the first mount with chained commits.
+    pub(super) fn mark_chained(&self) -> bool {
+        self.has_chains.set(()).is_ok()
+    }
+
     /// Returns whether an open transaction on this node has had the writer.
     pub(crate) fn has_writer(&self) -> bool {
         Arc::strong_count(&self.writers) > 1
@@ -130,6 +140,7 @@ impl NodeMounts {
         let metrics = [
             ("mount_connections", &self.connections),
             ("mount_commits_total", &self.commits),
+            ("mount_chained_commits_total", &self.chained_commits),
             ("mount_lease_misses_total", &*self.lease_misses),
             ("mount_writer_timeouts_total", &self.writer_timeouts),
             ("mount_writer_process_id", &self.writer_process),

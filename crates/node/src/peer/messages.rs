@@ -114,9 +114,11 @@ impl PeerRequest {
                 Some(|error| PeerResponse::Rewound(Err(RewindFailure::Failed(error.to_string()))))
             }
             // A hold knows its database from then on.
-            Self::Writer(WriterCall::Reserve { .. } | WriterCall::Reclaim { .. }) => {
-                Some(|error| PeerResponse::Writer(Err(unopened(error))))
-            }
+            Self::Writer(
+                WriterCall::Reserve { .. }
+                | WriterCall::Reclaim { .. }
+                | WriterCall::CommitChain { next: Some(_), .. },
+            ) => Some(|error| PeerResponse::Writer(Err(unopened(error)))),
             _ => None,
         }
     }

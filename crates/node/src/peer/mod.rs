@@ -25,7 +25,7 @@ pub(crate) use peers::Peers;
 pub(crate) use rewind_calls::RewindResult;
 pub(crate) use singleton_calls::{SingletonCall, SingletonResult, Tenure};
 pub(crate) use writer_calls::{
-    Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key,
+    Chunk, CommitHeader, CommitTerms, HoldId, Progress, WriterCall, WriterResult, commit_key,
 };
 
 #[cfg(test)]

@@ -98,6 +98,35 @@ impl Peers {
         tcp.is_none_or(|tcp| tcp.capabilities_of(node).is_some_and(|peer| peer.users))
     }
 
+    /// Returns whether no member is known to reject chains of commits. A member that has been down
+    /// since this node started must not slow down the others.
+    pub(crate) fn support_chains(&self) -> bool {
+        self.members_where(|peer| peer.is_some_and(|peer| !peer.chains))
+            .is_empty()
+    }
+
+    /// Contacts the members that aren't known to accept chains. A follower doesn't otherwise learn
+    /// the release of another follower, which may become the leader.
+    pub(crate) async fn survey_chains(&self) {
+        let doubtful = self.members_where(|peer| peer.is_none_or(|peer| !peer.chains));
+        join_all(
+            doubtful
+                .into_iter()
+                .map(|node| self.rules_of_member(node, CONTACT_MAX)),
+        )
+        .await;
+    }
+
+    /// Returns the other members whose last handshake satisfies `test`.
+    fn members_where(&self, test: fn(Option<Capabilities>) -> bool) -> Vec<NodeId> {
+        let Some(tcp) = &self.tcp else {
+            return Vec::new();
+        };
+        let mut members = Vec::from_iter(self.member.membership().borrow().members.keys().copied());
+        members.retain(|node| *node != self.node && test(tcp.capabilities_of(*node)));
+        members
+    }
+
     async fn check_all_members(
         &self,
         name: &str,
@@ -121,10 +150,8 @@ impl Peers {
     /// Fails if a member is known not to support singletons. A member that is down must not keep
     /// the program from starting, and the handshake rejects it later if it lacks support.
     pub(crate) fn check_members_support_singletons(&self) -> Result<(), String> {
-        let cluster = self.member.membership().borrow().clone();
-        let of = |node| self.tcp.as_ref()?.capabilities_of(node);
-        let is_old = |node: &&NodeId| of(**node).is_some_and(|peer| !peer.singletons);
-        match cluster.members.keys().find(is_old) {
+        let old = self.members_where(|peer| peer.is_some_and(|peer| !peer.singletons));
+        match old.first() {
             Some(node) => Err(lacks_singletons(*node)),
             None => Ok(()),
         }

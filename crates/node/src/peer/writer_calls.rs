@@ -1,6 +1,7 @@
 //! The calls with which a node obtains the leader's writer and commits pages on it. They are sent
 //! between nodes, so their encoding must not change.
 
+use crate::settings::StoredSettings;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{EntryId, IdempotencyKey, LogIndex, WriteError};
@@ -36,6 +37,31 @@ pub(crate) enum WriterCall {
         commit: CommitHeader,
         generation: u64,
     },
+    /// Commits a prefix of consecutive transactions in one entry, and ends the hold. The first
+    /// transaction includes the staged pages. `next` is a hold and its client, which gets the
+    /// writer directly afterwards.
+    CommitChain {
+        hold: HoldId,
+        commits: Vec<(CommitTerms, Vec<Chunk>)>,
+        next: Option<(HoldId, String)>,
+    },
+}
+
+/// A commit without its pages, and the conditions under which it takes effect.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CommitTerms {
+    pub(crate) header: CommitHeader,
+    /// The generation that a singleton must still have.
+    pub(crate) generation: Option<u64>,
+    /// Whether the base was undecided, so that its checksum isn't that of its log index.
+    pub(crate) is_chained: bool,
+}
+
+impl CommitTerms {
+    /// Returns false for the commit of a singleton's former instance.
+    pub(crate) fn is_admitted(&self, settings: &StoredSettings) -> bool {
+        (self.generation).is_none_or(|generation| settings.has_generation(generation))
+    }
 }
 
 /// Everything about a commit except its pages.
@@ -62,6 +88,8 @@ pub(crate) enum Progress {
     },
     Released,
     Committed(EntryId),
+    /// The entry has this many transactions of a chain.
+    CommittedChain(EntryId, usize),
 }
 
 /// [`WriteError::NotDone`] means that the leader doesn't have the hold, or no longer has it.
@@ -97,9 +125,21 @@ mod tests {
             client: client.clone(),
         };
         let fenced = [&[6], &committing[1..], &[8]].concat();
+        let terms = CommitTerms {
+            header: commit,
+            generation: Some(8),
+            is_chained: true,
+        };
+        let chain = WriterCall::CommitChain {
+            hold,
+            commits: vec![(terms, Vec::new())],
+            next: Some((6, client.clone())),
+        };
+        let chained = [&[7, 9, 1], &committing[3..], b"\x01\x08\x01\0\x01\x06\x01x"].concat();
         for (call, expected) in [
             (reclaim, &b"\x05\x09\x01x"[..]),
             (WriterCall::Reserve { hold, client }, b"\x00\x09\x01x"),
+            (chain, &chained),
             (WriterCall::Renew { hold }, b"\x01\x09"),
             (WriterCall::Release { hold }, b"\x02\x09"),
             (
@@ -136,6 +176,10 @@ mod tests {
             (Progress::Granted { index, checksum }, &[2, 3, 4]),
             (Progress::Released, &[3]),
             (Progress::Committed(EntryId { term, index }), &[4, 2, 3]),
+            (
+                Progress::CommittedChain(EntryId { term, index }, 9),
+                &[5, 2, 3, 9],
+            ),
         ] {
             assert_eq!(encode(&progress)[1..], *expected);
         }

@@ -154,6 +154,7 @@ impl Mounts {
             options.writer_timeout = mount.writer_timeout;
             options.connections_max = self.connections_max;
             options.leases = mount.leases;
+            options.chains = mount.chains;
             let source = node.named_mounts().map_err(|error| mount.error(error))?;
             let listener = UnixListener::from_std(listener).map_err(failed)?;
             let (sender, sockets) = mpsc::channel(1);

@@ -10,14 +10,26 @@ use crate::world::Stage;
 use sqlrep_core::ReadLevel;
 use sqlrep_node::PageService;
 use sqlrep_page_client::{ClientError, hello};
+use sqlrep_pages_wire::chain::is_undecided;
 use sqlrep_pages_wire::{FailureKind, Hello, Level, Request};
 use std::time::Duration;
 use tokio::io::DuplexStream;
+use tokio::time::{MissedTickBehavior, interval};
 
 pub(super) type Connection = sqlrep_page_client::Client<DuplexStream>;
 
 /// The counter names for the ways in which the commits of pages end.
 const PAGE_COMMITS: [&str; 2] = ["page commits", "page commits settled"];
+
+/// The counter names for the ways in which transactions on undecided commits end.
+pub(crate) const CHAINS: [&str; 3] = [
+    "chained commits",
+    "chained reads",
+    "chained transactions that failed",
+];
+
+/// The interval at which the clients of chains begin, so that they meet in the queue.
+const BURST_INTERVAL: Duration = Duration::from_millis(120);
 
 /// The limit for holding the writer, which some transactions exceed.
 pub(crate) const WRITER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -36,10 +48,14 @@ pub(super) fn stream(service: &PageService) -> DuplexStream {
 impl Client {
     /// Runs operations through `service` until the simulation reaches its quiet stage.
     pub(crate) async fn run_on_pages(self, service: PageService) {
+        let (mut kept, mut bursts) = (None, interval(BURST_INTERVAL));
+        bursts.set_missed_tick_behavior(MissedTickBehavior::Skip);
         self.set_up().await;
-        let mut kept = None;
         while self.world.stage() != Stage::Quiet {
-            tokio::time::sleep(self.random.millis(0, 80)).await;
+            match self.machine.shape.chains {
+                true => drop(bursts.tick().await),
+                false => tokio::time::sleep(self.random.millis(0, 80)).await,
+            }
             let connection = match kept.take() {
                 Some(connection) => Ok(connection),
                 None => self.connect(&service).await,
@@ -55,6 +71,15 @@ impl Client {
                 self.check_error(&error);
                 CallResult::Rejected(error.to_string())
             });
+            if is_undecided(&connection.state) {
+                self.world.count(match result {
+                    CallResult::Value(_) if matches!(operation, Operation::Read { .. }) => {
+                        CHAINS[1]
+                    }
+                    CallResult::Rejected(_) | CallResult::Unknown(_) => CHAINS[2],
+                    _ => CHAINS[0],
+                });
+            }
             self.record_end(call, &operation, &result);
             let ended = connection.send(&Request::End).await;
             let released = connection.call(&Request::Release).await;
@@ -122,15 +147,27 @@ impl Client {
             let values = connection.image.integers(sql);
             values.map_err(|error| ClientError::Violation(format!("{sql}: {error}")))
         };
+        let chains = self.machine.shape.chains;
         if let Operation::Read { register, level } = operation {
             let is_local = *level == ReadLevel::None;
             let level = [Level::Linearizable, Level::Local][usize::from(is_local)];
-            connection.begin(level).await?;
+            let predecessor = match chains && !is_local {
+                true => connection.begin_chained().await?,
+                false => connection.begin(level).await.map(|_| None)?,
+            };
             let sql = format!("SELECT v FROM registers WHERE id = {register}");
-            return Ok(CallResult::Value(unsigned(query(connection, &sql)?)));
+            let value = CallResult::Value(unsigned(query(connection, &sql)?));
+            let Some(key) = predecessor.map(|key| u128::from_be_bytes(key.0)) else {
+                return Ok(value);
+            };
+            let lost = CallResult::Rejected("it has read a lost commit".to_owned());
+            let is_confirmed = connection.settle(key, connection.state).await?;
+            return Ok(if is_confirmed { value } else { lost });
         }
         // Without the writer, only the leader's check of the base prevents a lost update.
         match self.random.chance(75) {
+            // The other clients have an earlier library.
+            true if chains && self.random.chance(85) => drop(connection.begin_chained().await?),
             true => connection.begin_writing().await?,
             false => drop(connection.begin(Level::Linearizable).await?),
         }

@@ -71,6 +71,19 @@ fn invalid(why: impl std::fmt::Display) -> WriteError {
     WriteError::Unsupported { what }
 }
 
+/// Returns whether a change of page 1 shows that the schema has changed.
+fn shows_schema_change(old: &[u8], new: &[u8]) -> bool {
+    u32_at(old, SCHEMA_COOKIE) != u32_at(new, SCHEMA_COOKIE)
+        || old[HEADER_BYTES..] != new[HEADER_BYTES..]
+}
+
+/// Returns whether the leader accepts this change of page 1 without parsing the schema.
+#[doc(hidden)]
+#[must_use]
+pub fn is_routine_header(old: &[u8], new: &[u8], count: PageCount) -> bool {
+    header::check(new, Some(old), count).is_ok() && !shows_schema_change(old, new)
+}
+
 impl PageEpoch {
     /// Adds a transaction's pages to the next page set. No interactive transaction may be open.
     ///
@@ -178,10 +191,10 @@ impl PageEpoch {
         (old, new): (&Image, &Image),
         pages: &StagedPages,
     ) -> Result<bool, StoreError> {
-        let cookie = u32_at(old, SCHEMA_COOKIE);
-        if cookie != u32_at(new, SCHEMA_COOKIE) || old[HEADER_BYTES..] != new[HEADER_BYTES..] {
+        if shows_schema_change(old, new) {
             return Ok(true);
         }
+        let cookie = u32_at(old, SCHEMA_COOKIE);
         let schema = match &mut self.schema_pages {
             Some(known) if known.cookie == cookie => known,
             outdated => {

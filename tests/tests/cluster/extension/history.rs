@@ -52,7 +52,7 @@ impl Drop for Ending<'_> {
     }
 }
 
-fn transfer_leadership(cluster: &Mounted, to: usize) {
+pub(super) fn transfer_leadership(cluster: &Mounted, to: usize) {
     let (node, id) = (&cluster.nodes[to], cluster.nodes[to].id.to_string());
     until("leadership is transferred", || {
         node.send("/leader?wait", &json!({ "id": id }).to_string())
@@ -65,20 +65,25 @@ fn transfer_leadership(cluster: &Mounted, to: usize) {
 /// leadership moves.
 #[test]
 fn applications_and_http_clients_are_linearizable_together() {
-    check_history(&[]);
+    check_history(&[], 1);
 }
 
 #[test]
 fn applications_with_leases_and_http_clients_are_linearizable_together() {
-    check_history(&["--mount-reads=lease"]);
+    check_history(&["--mount-reads=lease"], 1);
 }
 
-fn check_history(flags: &[&str]) {
+#[test]
+fn applications_with_chained_commits_and_http_clients_are_linearizable_together() {
+    check_history(&["--mount-reads=lease", "--mount-commits=chained"], 4);
+}
+
+fn check_history(flags: &[&str], clients_per_node: usize) {
     let (cluster, history) = (Mounted::start(flags), History::default());
     cluster.nodes[0].execute_ok("CREATE TABLE counter AS SELECT 0 AS n");
     std::thread::scope(|scope| {
         let (_ending, history) = (Ending(&history), &history);
-        for node in 0..3 {
+        for node in (0..3 * clients_per_node).map(|client| client % 3) {
             let (marker, http) = (cluster.marker(node), cluster.nodes[node].client.clone());
             scope.spawn(move || {
                 let connection = Bundled.open(marker);

@@ -63,7 +63,7 @@ fn application_of_a_frozen_node_misses_no_write() {
 }
 
 /// Forwards connections to `target`, and delays their bytes while `is_cut` is set.
-fn start_relay(target: String, is_cut: Arc<AtomicBool>) -> String {
+pub(super) fn start_relay(target: String, is_cut: Arc<AtomicBool>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let copy = |mut from: TcpStream, mut to: TcpStream, is_cut: Arc<AtomicBool>| {

@@ -3,6 +3,7 @@
 
 #[path = "../../../../crates/extension/tests/extension/application.rs"]
 mod application;
+mod chains;
 mod compatibility;
 mod copies;
 mod directory;

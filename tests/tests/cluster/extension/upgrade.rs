@@ -1,8 +1,10 @@
 //! Applications keep their connections while the nodes are upgraded, whichever release their
-//! library comes from. The nodes ask for read leases if their release has them.
+//! library comes from. The nodes ask for read leases and chained commits if their release has them.
 
 use super::application::{Application, Library};
+use super::chains::{Bank, CHAINED, CHAINED_COMMITS, wait_for_commits};
 use super::directory::{READ, directory, wait_for_files};
+use super::mounted::metric;
 use crate::cluster::Cluster;
 use crate::command::run;
 use crate::upgrade::{FOURTH, THIRD, make_leader, released_program};
@@ -28,6 +30,9 @@ fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBu
     let mut flags = cluster.bootstrap_flags();
     if program.as_ref() != released_program(THIRD) {
         flags.push("--mount-reads=lease".to_owned());
+    }
+    if program.as_ref() == env!("CARGO_BIN_EXE_sqlrep") {
+        flags.push(CHAINED.to_owned());
     }
     if flags.iter().any(|flag| flag == "--databases") {
         let directory = directory(cluster, at);
@@ -190,4 +195,33 @@ fn a_singleton_rejects_the_nodes_and_the_library_of_cc58f3e() {
         ran.code == Some(1) && ran.err.contains("before release 0.1.5"),
         "{ran:?}"
     );
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn commits_are_chained_only_without_nodes_of_cc58f3e_and_include_its_library() {
+    let (old, new) = (
+        released_program(FOURTH),
+        env!("CARGO_BIN_EXE_sqlrep").into(),
+    );
+    let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
+    let markers = [(0, &new), (1, &new), (2, &old)].map(|(at, it)| spawn(&mut cluster, at, it));
+    cluster.wait_until_ready();
+    let (mut bank, libraries) = (
+        Bank::create(&cluster),
+        [released_library(FOURTH), Library::new()],
+    );
+    until("the marker exists", || markers[0].exists().then_some(()));
+    make_leader(&mut cluster, 2);
+    libraries.iter().for_each(|it| bank.start(it, &markers[0]));
+    for leader in [1, 2, 0] {
+        make_leader(&mut cluster, leader);
+        wait_for_commits(&cluster, &[0], "mount_commits_total");
+    }
+    assert_eq!(metric(&cluster.nodes[0], CHAINED_COMMITS), 0);
+    make_leader(&mut cluster, 1);
+    cluster.nodes[2].stop();
+    spawn(&mut cluster, 2, &new);
+    wait_for_commits(&cluster, &[0], CHAINED_COMMITS);
+    assert_eq!(bank.audit(&cluster), [""; 0]);
 }

@@ -21,12 +21,12 @@ mod group;
 mod serve;
 
 use crate::deadline::after;
-use crate::state::QueueResponse;
+use crate::state::{Key, QueueResponse};
 use crate::write::queue::ExclusiveRequest;
-use crate::write::requests::{CommitCall, CommitJob, Grant, Proposed, Revocation};
+use crate::write::requests::{CommitCall, CommitJob, Follower, Grant, Proposed, Revocation};
 use crate::write::writers::Writer;
 use crate::write::{Writes, Written};
-use crate::{Binding, Epoch, IdempotencyKey, StateMachine, Step, StepOutcome, WriteError};
+use crate::{Binding, EntryId, Epoch, IdempotencyKey, StateMachine, Step, StepOutcome, WriteError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -321,7 +321,7 @@ impl<M: StateMachine> Reserved<M> {
         key: Option<&IdempotencyKey>,
         wait_max: Duration,
     ) -> Result<CommitOutcome<M::Reply>, WriteError> {
-        self.propose(None, key, wait_max).await
+        self.propose(None, key, Vec::new(), wait_max).await
     }
 
     /// Ends a transaction that is not [interactive](ReserveOptions::interactive) by writing
@@ -360,25 +360,81 @@ impl<M: StateMachine> Reserved<M> {
         key: Option<&IdempotencyKey>,
         wait_max: Duration,
     ) -> Result<Written<M::Reply>, WriteError> {
-        match self.propose(Some(Box::new(job)), key, wait_max).await? {
+        self.propose_job(Box::new(job), key, Vec::new(), wait_max)
+            .await
+    }
+
+    /// Like [`commit_with`](Self::commit_with), for consecutive transactions that share an entry.
+    /// It stops at the first one that is rejected. Returns the entry, and the number of
+    /// transactions that it has.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the first transaction. If its outcome is unknown, so are all others.
+    #[doc(hidden)]
+    pub async fn commit_chain(
+        &mut self,
+        chain: impl IntoIterator<
+            Item = (
+                impl FnOnce(&mut M::Epoch) -> Step<M::Reply> + Send + 'static,
+                IdempotencyKey,
+            ),
+        >,
+        wait_max: Duration,
+    ) -> Result<(EntryId, usize), WriteError> {
+        let mut chain = chain.into_iter();
+        let (job, key) = chain.next().ok_or(WriteError::NotDone)?;
+        let (mut followers, mut outcomes) = (Vec::<Follower<M>>::new(), Vec::new());
+        for (job, key) in chain {
+            let (client, outcome) = oneshot::channel();
+            self.writer.database.in_flight.commit_delay.record_request();
+            followers.push((Box::new(job), (client, Some(self.commit_key(&key)))));
+            outcomes.push(outcome);
+        }
+        let first = self.propose_job(Box::new(job), Some(&key), followers, wait_max);
+        let (at, mut count) = (first.await?.at, 1);
+        for outcome in outcomes {
+            count += usize::from(matches!(outcome.await, Ok(QueueResponse::Outcome(Ok(_)))));
+        }
+        Ok((at, count))
+    }
+
+    async fn propose_job(
+        &mut self,
+        job: CommitJob<M>,
+        key: Option<&IdempotencyKey>,
+        followers: Vec<Follower<M>>,
+        wait_max: Duration,
+    ) -> Result<Written<M::Reply>, WriteError> {
+        match self.propose(Some(job), key, followers, wait_max).await? {
             CommitOutcome::Done(written) => Ok(written),
             CommitOutcome::Open(_) => unreachable!("a job always ends the transaction"),
         }
+    }
+
+    fn commit_key(&self, key: &IdempotencyKey) -> Key {
+        let key = key.of_request(COMMIT, self.writes.state.applied_index());
+        key.within(self.writer.database.id)
     }
 
     async fn propose(
         &mut self,
         job: Option<CommitJob<M>>,
         key: Option<&IdempotencyKey>,
+        followers: Vec<Follower<M>>,
         wait_max: Duration,
     ) -> Result<CommitOutcome<M::Reply>, WriteError> {
         let writes = self.writes.clone();
-        let key = key.map(|key| key.of_request(COMMIT, writes.state.applied_index()));
-        let key = key.map(|key| key.within(self.writer.database.id));
+        let key = key.map(|key| self.commit_key(key));
         let _pending = writes.pending.enter().ok_or(WriteError::Stopped)?;
         let deadline = after(Instant::now(), wait_max);
         let (to, response) = oneshot::channel();
-        let call = CommitCall { job, key, to };
+        let call = CommitCall {
+            job,
+            key,
+            followers,
+            to,
+        };
         // If the proposer no longer accepts calls, report why the reservation ended.
         let proposed = match self.grant.commits.send(call).await {
             Ok(()) => response.await.ok(),

@@ -7,9 +7,11 @@ use crate::state::keys::KeyOutcome;
 use crate::state::{Key, epochs};
 use crate::write::proposer::Proposer;
 use crate::write::queue::{Exclusive, ExclusiveRequest};
-use crate::write::requests::{CommitCall, CommitJob, Grant, Proposed, Revocation, Waiting};
+use crate::write::requests::{
+    CommitCall, CommitJob, Follower, Grant, Proposed, Revocation, Waiting,
+};
 use crate::{
-    CommitStep, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, WriteError,
+    CommitStep, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, Step, WriteError,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,9 +146,14 @@ impl<M: StateMachine> Proposer<M> {
         reservation: &mut Reservation<M>,
     ) -> Result<(), WriteError> {
         loop {
-            let CommitCall { job, key, to } = self.next_commit(group, reservation).await?;
+            let CommitCall {
+                job,
+                key,
+                followers,
+                to,
+            } = self.next_commit(group, reservation).await?;
             let (client, outcome) = oneshot::channel();
-            let closed = self.close(group, job, (client, key)).await;
+            let closed = self.close(group, job, (client, key), followers).await;
             if !matches!(closed, Ok(Closed::Open(_))) {
                 reservation.revocation.revoke();
                 self.queue.release(reservation.number);
@@ -232,6 +239,7 @@ impl<M: StateMachine> Proposer<M> {
         group: &mut Group<M>,
         job: Option<CommitJob<M>>,
         client: Waiting<M>,
+        mut followers: Vec<Follower<M>>,
     ) -> Result<Closed<M>, WriteError> {
         let epoch = group.epoch;
         tokio::select! {
@@ -242,13 +250,18 @@ impl<M: StateMachine> Proposer<M> {
         if self.state.lacks_space() {
             return Err(WriteError::DiskFull);
         }
-        let claims = self.claim_key(client.1.as_ref())?;
+        let mut claims = self.claim_key(client.1.as_ref())?;
+        // The caller learns why a follower was left out when it commits that follower again.
+        let claimed =
+            (followers.iter()).map_while(|(_, (_, key))| self.claim_key(key.as_ref()).ok());
+        let count = claimed.map(|more| claims.absorb(more)).count();
+        followers.truncate(count);
         let defers = job.is_none()
             && group.has_room()
             && self
                 .queue
                 .is_exclusive_next(ExclusiveRequest::may_join_group);
-        let close = move |it: &mut M::Epoch| commit::<M>(it, job, client, defers);
+        let close = move |it: &mut M::Epoch| commit::<M>(it, job, client, followers, defers);
         let closed = self.database.epochs.within(epoch, close).await.flatten();
         let closed = closed.ok_or_else(|| self.not_leader_error())?;
         if !matches!(closed, Closed::Open(_)) {
@@ -324,12 +337,13 @@ impl<M: StateMachine> Proposer<M> {
     }
 }
 
-/// Runs `job`, or commits the open transaction if there is no job. Then seals the command,
-/// unless the commit `defers` that.
+/// Runs `job` and its followers, or commits the open transaction if there is no job. Then seals the
+/// command, unless the commit `defers` that.
 fn commit<M: StateMachine>(
     epoch: &mut M::Epoch,
     job: Option<CommitJob<M>>,
     client: Waiting<M>,
+    followers: Vec<Follower<M>>,
     defers: bool,
 ) -> Option<Closed<M>> {
     let step = match job {
@@ -345,8 +359,15 @@ fn commit<M: StateMachine>(
             CommitStep::Over(step) => step,
         },
     };
-    Some(match defers && epoch.ended().is_none() {
-        true => Closed::Deferred((client, step)),
-        false => Closed::Sealed(epochs::seal_batch(epoch, vec![(client, step)])),
-    })
+    if defers && epoch.ended().is_none() {
+        return Some(Closed::Deferred((client, step)));
+    }
+    let mut steps = vec![(client, step)];
+    for (job, client) in followers {
+        if !matches!(steps.last(), Some((_, Step::Executed { .. }))) {
+            break;
+        }
+        steps.push((client, job(epoch)));
+    }
+    Some(Closed::Sealed(epochs::seal_batch(epoch, steps)))
 }

@@ -3,13 +3,12 @@
 use super::{SECOND, assert_unavailable, insert, set_feed, start, then_rows};
 use crate::changes::{Seen, TABLE, feed, history, now, read_all, seen};
 use crate::simulated::mode::{test_in_both_modes, test_in_mode};
+use crate::simulated::pages::chains;
 use crate::simulated::world::{LIMIT, World, rows, simulated, write};
 use futures_util::future::join_all;
 use sqlrep_changes::{Cursor, GapReason, Position};
 use sqlrep_core::ReadLevel;
 use sqlrep_disk::{Disk, Loss};
-use sqlrep_node::PageServiceOptions;
-use sqlrep_page_client::{Client, hello};
 use sqlrep_service::{FeedError, FeedStart};
 use sqlrep_sql::{Request, Value};
 use std::time::Duration;
@@ -184,18 +183,18 @@ fn a_node_that_is_cut_off_is_unavailable_but_an_idle_one_is_not() {
     }
 }
 
-fn a_commit_through_a_mount_is_an_event() {
+fn each_commit_through_a_mount_is_an_event() {
     simulated(async || {
         let (nodes, [_, follower, _]) = start(&mut World::new(68)).await;
-        let service = nodes[follower].page_service(PageServiceOptions::default());
-        let (service, (ours, theirs)) = (service.unwrap(), tokio::io::duplex(1 << 16));
-        tokio::spawn(service.serve(theirs));
-        let mut client = Client::connect(ours, hello(77)).await.unwrap();
-        client.begin_writing().await.unwrap();
-        let change = client.image.execute("INSERT INTO t VALUES (1, 'x')");
-        client.commit(&change.unwrap(), 1).await.unwrap();
+        let mut line = chains::clients::<3>(&nodes[follower]).await;
+        chains::line_up(&mut line).await;
+        for (id, client) in (1..).zip(&mut line) {
+            assert!(id == 1 || chains::follow(client).await.is_some());
+            chains::submit(client, &format!("INSERT INTO t VALUES ({id}, 'x')")).await;
+        }
+        chains::committed(&mut line[2]).await;
         for node in &nodes {
-            assert_eq!(seen(&history(node).await), then_rows(Seen::Schema, 1..=1));
+            assert_eq!(seen(&history(node).await), then_rows(Seen::Schema, 1..=3));
         }
     });
 }
@@ -212,5 +211,5 @@ test_in_mode!(
     a_cursor_inside_an_entry_continues_with_its_next_event,
     a_lagging_node_waits_but_a_position_beyond_the_log_is_a_gap,
     a_node_that_is_cut_off_is_unavailable_but_an_idle_one_is_not,
-    a_commit_through_a_mount_is_an_event,
+    each_commit_through_a_mount_is_an_event,
 );

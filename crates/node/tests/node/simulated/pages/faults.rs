@@ -16,14 +16,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Gives every node a mount, as the manual asks for.
-fn mount_all(nodes: &[Node]) {
+pub(super) fn mount_all(nodes: &[Node]) {
     for node in nodes {
         mount(node, |_| {});
     }
 }
 
 /// The machine disappears without closing its connections.
-fn lose_machine(world: &mut World, nodes: &mut [Option<Node>], victim: usize) {
+pub(super) fn lose_machine(world: &mut World, nodes: &mut [Option<Node>], victim: usize) {
     let node = nodes[victim].take().unwrap();
     world.network.isolate(node.id());
     world.power_loss(victim, Loss::Everything);

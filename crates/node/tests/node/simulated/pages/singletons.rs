@@ -82,6 +82,33 @@ fn a_frozen_instance_commits_nothing_after_its_successor_has_started() {
     }
 }
 
+fn a_former_instance_neither_commits_in_a_chain_nor_harms_it() {
+    simulated(async || {
+        let (nodes, _, follower) = start(&mut World::new(9)).await;
+        let machine = Machine(mount(&nodes[follower], |it| it.chains = true), 1);
+        let former = machine.acquire().await;
+        machine.call(Action::Release).await.unwrap();
+        let (current, mut line) = (machine.acquire().await, Vec::new());
+        for generation in [current, former, current, current] {
+            line.push(machine.program(generation).await);
+        }
+        chains::line_up(&mut line).await;
+        for (at, program) in line.iter_mut().enumerate() {
+            assert!(at == 0 || chains::follow(program).await.is_some() == (at != 2));
+            chains::submit(program, INCREMENT).await;
+        }
+        assert_fails(
+            line.remove(1).receive().await,
+            FailureKind::Rejected,
+            "active instance",
+        );
+        for program in &mut line {
+            chains::committed(program).await;
+        }
+        assert_eq!(counter(&line[2]), 12);
+    });
+}
+
 fn a_successor_reads_every_commit_that_races_with_its_start() {
     simulated(async || {
         let mut world = World::new(2);
@@ -206,6 +233,7 @@ fn a_program_that_fills_its_socket_keeps_its_lease() {
 test_in_mode!(page, Page:
     a_program_that_fills_its_socket_keeps_its_lease,
     a_frozen_instance_commits_nothing_after_its_successor_has_started,
+    a_former_instance_neither_commits_in_a_chain_nor_harms_it,
     a_successor_reads_every_commit_that_races_with_its_start,
     renewals_write_nothing_and_outlast_changes_of_the_leader,
     a_leader_that_is_cut_off_loses_its_instance_within_15_seconds,

@@ -1,0 +1,224 @@
+//! Sends a chain of commits to the leader, and repeats that across changes of the leader.
+
+use super::chain::{Chain, Sender};
+use super::commit::write_failure;
+use super::holds::PendingCommit;
+use super::seat::{HoldAt, Seat, back_off, is_transient};
+use super::state::Mounts;
+use crate::peer::{Chunk, CommitTerms, HoldId, Progress, WriterCall};
+use sqlrep_core::{EntryId, WriteError};
+use sqlrep_pages_wire::{Failure, FailureKind};
+use sqlrep_wal_sm::StagedPages;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// Maximum number of one commit's chunks in one call to the leader, which makes at most 2 MiB.
+const CHUNKS_PER_CALL: usize = 8;
+
+/// The entry of some commits, and their number.
+type Sent = Result<(EntryId, usize), WriteError>;
+
+/// Returns the call for `commits`. A lone commit uses a call that earlier releases know.
+fn commit_call(
+    hold: HoldId,
+    mut commits: Vec<(CommitTerms, Vec<Chunk>)>,
+    next: Option<(HoldId, String)>,
+) -> WriterCall {
+    let is_lone = commits.len() == 1 && next.is_none();
+    let Some((terms, chunks)) = commits.pop_if(|(terms, _)| is_lone && !terms.is_chained) else {
+        return WriterCall::CommitChain {
+            hold,
+            commits,
+            next,
+        };
+    };
+    let commit = terms.header;
+    match terms.generation {
+        None => WriterCall::Commit {
+            hold,
+            chunks,
+            commit,
+        },
+        Some(generation) => WriterCall::FencedCommit {
+            hold,
+            chunks,
+            commit,
+            generation,
+        },
+    }
+}
+
+/// Returns the failures of `commits`, the first of which has failed with `error`.
+fn failures(commits: &[PendingCommit], error: &WriteError) -> Vec<Failure> {
+    let first = write_failure(error);
+    let lost = Failure::new(
+        FailureKind::Conflict,
+        "the transaction ran on a chained commit that has failed or is outdated; \
+         nothing was written",
+    );
+    let of = |(position, commit): (usize, &PendingCommit)| match first.kind {
+        FailureKind::Unknown => first.clone(),
+        FailureKind::Conflict if commit.terms.is_chained => lost.clone(),
+        _ if position == 0 => first.clone(),
+        _ => lost.clone(),
+    };
+    commits.iter().enumerate().map(of).collect()
+}
+
+impl Mounts {
+    /// Waits for the rest of a chain, and reports the decision about each of its commits once this
+    /// node has applied it.
+    pub(super) async fn send_chain(
+        self: &Arc<Self>,
+        sender: Sender,
+        seat: &Seat,
+        (deadline, wait_max): (Instant, Duration),
+    ) {
+        let commits = sender.collect().await;
+        let mut rest = &commits[..];
+        while !rest.is_empty() {
+            let (at, count) = match self.replicate((&sender.chain, seat), rest, deadline).await {
+                Ok(sent) => sent,
+                Err(error) => {
+                    sender.report(failures(rest, &error).into_iter().map(Err));
+                    break;
+                }
+            };
+            let done;
+            (done, rest) = rest.split_at(count);
+            let chained = done.iter().filter(|commit| commit.terms.is_chained).count();
+            self.node.commits.fetch_add(count as u64, Ordering::Relaxed);
+            (self.node.chained_commits).fetch_add(chained as u64, Ordering::Relaxed);
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            self.expose_commit(at.index, time_left.min(wait_max)).await;
+            let after = self
+                .reader
+                .state_after(at, done[count - 1].terms.header.size);
+            sender.report((1..=count).map(|number| Ok(after.filter(|_| number == count))));
+        }
+        if !sender.hand_over() {
+            seat.abandon();
+        }
+    }
+
+    /// Makes attempts until one of them commits a prefix of `commits`, or the first commit fails
+    /// for a lasting reason (invariant 2 of the parent module).
+    async fn replicate(
+        self: &Arc<Self>,
+        (chain, seat): (&Chain, &Seat),
+        commits: &[PendingCommit],
+        deadline: Instant,
+    ) -> Sent {
+        let mut unknown = None;
+        let attempts = async {
+            loop {
+                let at = seat.take_granted(deadline).await?;
+                let next = chain.has_successor().then(|| HoldAt {
+                    hold: self.storage.env().entropy.next(),
+                    ..at
+                });
+                let successor = next.map(|next| (next.hold, seat.client.lock().clone()));
+                let sent = timeout_at(deadline, self.send_commits(at, commits, successor)).await;
+                let error = match sent {
+                    Ok(Ok(sent)) => {
+                        next.into_iter().for_each(|next| seat.follow(next));
+                        return Ok(sent);
+                    }
+                    Ok(Err(error)) => error,
+                    Err(_) => WriteError::Unknown {
+                        cause: "a majority of the nodes didn't confirm the commit in time".into(),
+                    },
+                };
+                [at].into_iter()
+                    .chain(next)
+                    .for_each(|at| self.abandon_hold(at));
+                match error {
+                    // If the client had to settle this attempt, it would lose its turn.
+                    WriteError::Unknown { .. } => unknown = Some(error.clone()),
+                    _ if is_transient(&error) => {}
+                    _ => return Err(error),
+                }
+                back_off(error, deadline).await?;
+            }
+        };
+        let result = attempts.await;
+        result.map_err(|error| unknown.unwrap_or(error))
+    }
+
+    async fn send_commits(
+        &self,
+        at @ HoldAt { leader, hold }: HoldAt,
+        commits: &[PendingCommit],
+        next: Option<(HoldId, String)>,
+    ) -> Sent {
+        if leader == self.peers.node {
+            let database = (&self.peers.member, self.storage.store());
+            let holds = &self.node.holds;
+            return holds
+                .commit_hold(database, hold, commits.to_vec(), next)
+                .await;
+        }
+        let mut last_chunks = Vec::new();
+        for commit in commits {
+            last_chunks.push((commit.terms, self.stage_at(at, &commit.pages).await?));
+        }
+        match self
+            .call_writer(leader, commit_call(hold, last_chunks, next))
+            .await?
+        {
+            Progress::Committed(at) => Ok((at, 1)),
+            Progress::CommittedChain(at, count) if (1..=commits.len()).contains(&count) => {
+                Ok((at, count))
+            }
+            other => Err(WriteError::Unknown {
+                cause: format!("the leader responded to a commit with {other:?}"),
+            }),
+        }
+    }
+
+    /// Sends the chunks of a large commit ahead, and returns the last ones. Such a commit is never
+    /// part of a longer chain.
+    async fn stage_at(
+        &self,
+        HoldAt { leader, hold }: HoldAt,
+        pages: &Arc<StagedPages>,
+    ) -> Result<Vec<Chunk>, WriteError> {
+        let (mut first, count) = (0, pages.chunk_count());
+        while count - first > CHUNKS_PER_CALL {
+            let chunks = self
+                .read_chunks(pages, first..first + CHUNKS_PER_CALL)
+                .await?;
+            let staged = self.call_writer(leader, WriterCall::Stage { hold, chunks });
+            // Nothing is proposed before the last call, whatever happened to this one.
+            staged.await.map_err(|error| match error.is_rejection() {
+                true => error,
+                false => WriteError::NotDone,
+            })?;
+            first += CHUNKS_PER_CALL;
+        }
+        self.read_chunks(pages, first..count).await
+    }
+
+    async fn read_chunks(
+        &self,
+        pages: &Arc<StagedPages>,
+        positions: Range<usize>,
+    ) -> Result<Vec<Chunk>, WriteError> {
+        let (has_spilled, pages) = (pages.has_spilled(), pages.clone());
+        let read = move || {
+            let chunks = positions.map(|position| pages.chunk(position));
+            let chunks = chunks.map(|chunk| chunk.map(|chunk| (chunk.numbers, chunk.images)));
+            let chunks = chunks.collect::<Result<_, _>>();
+            chunks.map_err(|error| WriteError::Failed {
+                what: format!("failed to read the transaction's pages: {error}"),
+            })
+        };
+        match has_spilled {
+            true => self.node.workers.run(read).await?,
+            false => read(),
+        }
+    }
+}
