@@ -104,4 +104,5 @@ def main() -> None:
     print(json.dumps({"acknowledged": names, "failed": sum(failures[at] for at in survivors)}))
 
 
-main()
+if __name__ == "__main__":
+    main()

@@ -30,6 +30,7 @@ mod modules;
 mod peers;
 mod planted;
 mod pods;
+mod relay;
 mod replicas;
 mod rules;
 mod settings;
@@ -96,12 +97,14 @@ Tests:
                           compare generated SQL with plain SQLite
 
 Performance:
-  apps --measure BINARY   measure a Django page on libsqlrep and on plain SQLite
+  apps --measure BINARY   measure Django on libsqlrep and on plain SQLite, and with chained commits
   tuned                   build a binary with profile-guided optimization
   peers [--program PATH] [--rounds N] [--slice-ms N] [--only dqlite|postgres|mount]
         [--scale N] [--modes page,statement,pipelined] [--mount-reads LEVEL]
+        [--delay-ms N] [--json FILE]
                           compare with dqlite, hiqlite and plain SQLite, and with PostgreSQL;
-                          --scale applies to both comparisons with PostgreSQL";
+                          --scale applies to both comparisons with PostgreSQL, and the last three
+                          options to that of mounts";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

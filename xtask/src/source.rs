@@ -67,6 +67,7 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             "crates/cli/src/migration/mod.rs",
             "crates/cli/src/shell/connection.rs",
             "crates/extension/src/client.rs",
+            "xtask/src/relay.rs",
         ],
         "threads must not wait by sleeping",
     ),

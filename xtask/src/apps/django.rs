@@ -10,6 +10,7 @@ use crate::task::{TaskResult, output_of, read_line, run_command, wait_for_succes
 use serde_json::Value;
 use sqlrep_launcher::{Process, clean_command};
 use std::collections::BTreeSet;
+use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,20 @@ use std::time::Duration;
 
 pub(super) const DJANGO: &str = "Django==5.2.20";
 const GUNICORN: &str = "gunicorn==27.0.1";
+
+const IMMEDIATE: &str = "--mount-begin=immediate";
+
+/// A view that does little more than a write, as the endpoint of an API does.
+const VIEW: &str = "
+from django.contrib.auth.models import Group
+from django.shortcuts import redirect
+
+def create(request):
+    Group.objects.create(name=request.POST['name'])
+    return redirect('/')
+
+urlpatterns.append(path('create/', create))
+";
 
 const PASSWORD: &str = "password of the test";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,10 +49,10 @@ const NAMES: &str = "SELECT name FROM auth_group ORDER BY name";
 
 pub(super) fn test_failover(setup: &Setup) -> TaskResult<()> {
     // The admin site reads before it writes, so concurrent requests fail on plain SQLite too.
-    let (python, mut machines) = deploy(setup, &|_| "--mount-begin=immediate")?;
+    let (python, mut machines) = deploy(setup, "django", &|_| vec![IMMEDIATE], Duration::ZERO)?;
     let addresses = free_addresses(machines.directories.len())?;
     let start = |(directory, address): (&PathBuf, &String)| {
-        Gunicorn::start(setup, &python, directory, address)
+        Gunicorn::start(setup, &python, directory, (address, 2))
     };
     let servers = machines.directories.iter().zip(&addresses).map(start);
     let mut servers = servers.collect::<TaskResult<Vec<_>>>()?;
@@ -70,13 +85,48 @@ pub(super) fn test_failover(setup: &Setup) -> TaskResult<()> {
     Ok(())
 }
 
-/// Prints the time of a read-mostly page with local and with linearizable reads.
 pub(super) fn measure(setup: &Setup) -> TaskResult<()> {
-    let reads = |index| match index {
-        0 => "--mount-reads=local",
-        _ => "--mount-reads=linearizable",
+    measure_reads(setup)?;
+    measure_writes(setup)
+}
+
+/// Prints the rates of eight workers on a follower, with separate and with chained commits.
+fn measure_writes(setup: &Setup) -> TaskResult<()> {
+    let addresses = free_addresses(2)?;
+    let start = |name, commits, address: &str| {
+        let flags = |_| vec![IMMEDIATE, commits];
+        let (python, machines) = deploy(setup, name, &flags, Duration::from_millis(2))?;
+        let project = &machines.directories[(machines.nodes.leader()? + 1) % 3];
+        let urls = OpenOptions::new()
+            .append(true)
+            .open(project.join("mysite/urls.py"));
+        let added = urls.and_then(|mut urls| urls.write_all(VIEW.as_bytes()));
+        added.map_err(|error| format!("failed to add a view: {error}"))?;
+        let server = Gunicorn::start(setup, &python, project, (address, 8));
+        server.map(|server| (python, server, machines))
     };
-    let (python, machines) = deploy(setup, &reads)?;
+    let sites = [
+        start("separate", "--mount-commits=separate", &addresses[0])?,
+        start("chained", "--mount-commits=chained", &addresses[1])?,
+    ];
+    let mut script = sites[0].0.command();
+    script
+        .arg("-B")
+        .arg(setup.scripts_dir().join("django_writes.py"));
+    run_command("django_writes.py", script.arg(PASSWORD).args(&addresses))?;
+    sites.into_iter().try_for_each(|(_, server, machines)| {
+        server.kill()?;
+        machines.nodes.stop()
+    })
+}
+
+/// Prints the time of a read-mostly page with local and with linearizable reads.
+fn measure_reads(setup: &Setup) -> TaskResult<()> {
+    let reads = |index| match index {
+        0 => vec!["--mount-reads=local"],
+        _ => vec!["--mount-reads=linearizable"],
+    };
+    let (python, machines) = deploy(setup, "django", &reads, Duration::ZERO)?;
     // A linearizable read takes longest on a follower.
     let follower = if machines.nodes.leader()? == 1 { 2 } else { 1 };
     let mut script = python.command();
@@ -88,10 +138,15 @@ pub(super) fn measure(setup: &Setup) -> TaskResult<()> {
 }
 
 /// Creates a project with an ordinary database, copies its code to the other machines, and starts a
-/// cluster that takes the database over. `flag` returns an additional flag for each node.
-fn deploy(setup: &Setup, flag: &dyn Fn(usize) -> &'static str) -> TaskResult<(Client, Machines)> {
-    let python = python_tools(&setup.create_directory("django")?, &[DJANGO, GUNICORN])?;
-    let directories = Machines::create_directories(setup, "django")?;
+/// cluster that takes the database over. `flags` returns additional flags for each node.
+fn deploy(
+    setup: &Setup,
+    name: &str,
+    flags: &dyn Fn(usize) -> Vec<&'static str>,
+    round_trip: Duration,
+) -> TaskResult<(Client, Machines)> {
+    let python = python_tools(&setup.create_directory(name)?, &[DJANGO, GUNICORN])?;
+    let directories = Machines::create_directories(setup, name)?;
     let run = |line: &str| {
         let mut command = python.command();
         command.args(line.split(' ')).current_dir(&directories[0]);
@@ -107,11 +162,14 @@ fn deploy(setup: &Setup, flag: &dyn Fn(usize) -> &'static str) -> TaskResult<(Cl
     run("manage.py createsuperuser --noinput --username=admin --email=")?;
     let move_in = format!("--init-from={}", directories[0].join(DATABASE).display());
     let flags = |index| {
-        let mut flags = vec![flag(index).to_owned()];
+        let mut flags = Vec::from_iter(flags(index).into_iter().map(str::to_owned));
         flags.extend((index == 0).then(|| move_in.clone()));
         flags
     };
-    Ok((python, Machines::start(setup, "django", &flags)?))
+    Ok((
+        python,
+        Machines::start_apart(setup, name, &flags, round_trip)?,
+    ))
 }
 
 /// Checks that every write in the report of `django_load.py` is stored. Returns the number of
@@ -147,10 +205,20 @@ fn move_out(setup: &Setup, machines: Machines, names: &str) -> TaskResult<()> {
 struct Gunicorn(Process);
 
 impl Gunicorn {
-    fn start(setup: &Setup, python: &Client, project: &Path, address: &str) -> TaskResult<Self> {
+    fn start(
+        setup: &Setup,
+        python: &Client,
+        project: &Path,
+        (address, workers): (&str, u32),
+    ) -> TaskResult<Self> {
         let mut gunicorn = python.command();
         gunicorn
-            .args(["-m", "gunicorn", "--preload", "--workers=2"])
+            .args([
+                "-m",
+                "gunicorn",
+                "--preload",
+                &format!("--workers={workers}"),
+            ])
             .args(["--log-level=warning", "--no-control-socket"])
             .args(["--bind", address, "mysite.wsgi"])
             .current_dir(project);

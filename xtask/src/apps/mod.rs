@@ -24,6 +24,7 @@ use sqlrep_launcher::clean_command;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 use tempfile::TempDir;
 
 const USAGE: &str = "usage: cargo xtask apps \
@@ -128,6 +129,16 @@ impl Machines {
 
     /// Starts the nodes with the additional flags that `flags` returns for each node's index.
     fn start(setup: &Setup, test: &str, flags: &dyn Fn(usize) -> Vec<String>) -> TaskResult<Self> {
+        Self::start_apart(setup, test, flags, Duration::ZERO)
+    }
+
+    /// Like [`start`](Self::start), with a round-trip time between the nodes.
+    fn start_apart(
+        setup: &Setup,
+        test: &str,
+        flags: &dyn Fn(usize) -> Vec<String>,
+        round_trip: Duration,
+    ) -> TaskResult<Self> {
         let directories = Self::create_directories(setup, test)?;
         let all_flags = |index: usize| {
             let mount = format!("--mount={}", directories[index].join(DATABASE).display());
@@ -138,7 +149,7 @@ impl Machines {
             all
         };
         let data_dir = setup.create_directory(test)?;
-        let nodes = Nodes::start_with(&setup.program, "page", &data_dir, &all_flags)?;
+        let nodes = Nodes::start_apart(&setup.program, "page", &data_dir, &all_flags, round_trip)?;
         Ok(Self { nodes, directories })
     }
 

@@ -1,11 +1,13 @@
 //! A local three-node cluster for client tests. The nodes are killed when [`Nodes`] is dropped.
 
 use super::access::{Access, PASSWORD, USER};
+use crate::relay::distant;
 use crate::task::{TaskResult, output_of, read_line, wait_for_success};
 use serde_json::Value;
 use sqlrep_launcher::{NodeCommand, Process};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 const NODES: usize = 3;
 
@@ -42,13 +44,27 @@ impl Nodes {
         directory: &Path,
         flags: &dyn Fn(usize) -> Vec<String>,
     ) -> TaskResult<Self> {
+        Self::start_apart(program, mode, directory, flags, Duration::ZERO)
+    }
+
+    /// Like [`start_with`](Self::start_with), with a round-trip time between the nodes.
+    pub(crate) fn start_apart(
+        program: &Path,
+        mode: &str,
+        directory: &Path,
+        flags: &dyn Fn(usize) -> Vec<String>,
+        round_trip: Duration,
+    ) -> TaskResult<Self> {
         let (addresses, raft) = (free_addresses(NODES)?, free_addresses(NODES)?);
+        let advertised = raft.iter().map(|address| distant(address, round_trip));
+        let advertised = advertised.collect::<TaskResult<Vec<_>>>()?;
         let (mut commands, mut running) = (Vec::new(), Vec::new());
         for index in 0..NODES {
             let data_dir = directory.join(format!("{mode}-{index}"));
             let mut command = NodeCommand::new(&data_dir, &addresses[index], &raft[index])
                 .mode(mode)
-                .bootstrap(&raft)
+                .bootstrap(&advertised)
+                .option("raft-adv-addr", &advertised[index])
                 .option("bootstrap-expect-timeout", "60s")
                 .option("log-level", "error")
                 // Long election timeouts keep the leader stable during a test on a busy machine.

@@ -30,6 +30,15 @@ impl Slice {
         words.next().is_none().then_some(slice)
     }
 
+    /// Returns the total of slices that have run at the same time.
+    pub(super) fn together(slices: &[Self]) -> Self {
+        Self {
+            operations: slices.iter().map(|slice| slice.operations).sum(),
+            rejected: slices.iter().map(|slice| slice.rejected).sum(),
+            seconds: slices.iter().map(|slice| slice.seconds).fold(0.0, f64::max),
+        }
+    }
+
     pub(super) fn per_second(self) -> f64 {
         f64::from(self.operations) / self.seconds
     }

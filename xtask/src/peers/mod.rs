@@ -22,6 +22,7 @@ use crate::tree::Tree;
 use pgbench::{CONFIGURATIONS, Configuration};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 use subjects::Subject;
 
 /// The workloads: a title, the command for the load generator, and whether a single-client system
@@ -56,6 +57,10 @@ struct Options {
     /// The configurations of sqlrep that are compared with PostgreSQL.
     modes: Vec<Configuration>,
     mount_reads: String,
+    /// The round-trip time between the zones in the comparison of mounts.
+    delay: Duration,
+    /// The file for the data of that comparison's chart.
+    json: Option<PathBuf>,
 }
 
 impl Options {
@@ -68,6 +73,8 @@ impl Options {
             scale: 10,
             modes: CONFIGURATIONS.to_vec(),
             mount_reads: "lease".to_owned(),
+            delay: Duration::from_millis(2),
+            json: None,
         };
         for pair in words.chunks(2) {
             let wrong = |problem| format!("{}: {problem}", pair.join(" "));
@@ -83,6 +90,11 @@ impl Options {
                 ["--only", "postgres"] => options.only = Some(Comparison::Postgres),
                 ["--only", "mount"] => options.only = Some(Comparison::Mount),
                 ["--mount-reads", level] => level.clone_into(&mut options.mount_reads),
+                ["--delay-ms", number] => {
+                    let ms = number.parse().map_err(|error| wrong(format!("{error}")))?;
+                    options.delay = Duration::from_millis(ms);
+                }
+                ["--json", path] => options.json = Some(PathBuf::from(path)),
                 ["--scale", number] => {
                     options.scale = number.parse().map_err(|error| wrong(format!("{error}")))?;
                 }
@@ -97,8 +109,8 @@ impl Options {
                 }
                 _ => {
                     let known = "expected --program PATH, --rounds N, --slice-ms N, \
-                                 --only dqlite|postgres|mount, --scale N, --modes LIST or \
-                                 --mount-reads LEVEL";
+                                 --only dqlite|postgres|mount, --scale N, --modes LIST, \
+                                 --mount-reads LEVEL, --delay-ms N or --json FILE";
                     return Err(wrong(known.to_owned()));
                 }
             }
@@ -180,6 +192,7 @@ mod tests {
             &["--rounds"],
             &["--rounds", "x"],
             &["--only", "x"],
+            &["--delay-ms", "2ms"],
             &["--modes", "page,x"],
         ] {
             let problem = Options::read(words).err().unwrap();

@@ -2,7 +2,7 @@
 
 use super::Options;
 use super::helper::{HelperProcess, Slice};
-use super::postgres::Postgres;
+use super::postgres::{Postgres, Zone};
 use super::subjects::{build_go, create_subdirectory};
 use super::table::{format_rates, median, row};
 use crate::clients::nodes::Nodes;
@@ -11,6 +11,7 @@ use crate::tree::Tree;
 use sqlrep_launcher::clean_command;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 /// A configuration of sqlrep: its name in `--modes`, its replication mode and its settings.
 pub(super) type Configuration = (&'static str, &'static str, &'static [&'static str]);
@@ -72,12 +73,12 @@ impl<'a> Sqlrep<'a> {
     pub(super) fn start(
         program: &'a Path,
         (name, mode, settings): Configuration,
-        scale: u32,
+        (scale, round_trip): (u32, Duration),
         directory: &Path,
         flags: &dyn Fn(usize) -> Vec<String>,
     ) -> TaskResult<Self> {
         let directory = create_subdirectory(directory, name)?;
-        let nodes = Nodes::start_with(program, mode, &directory, flags)?;
+        let nodes = Nodes::start_apart(program, mode, &directory, flags, round_trip)?;
         let cluster = Self { program, nodes };
         cluster.run("settings", settings)?;
         cluster.query(SCHEMA)?;
@@ -119,13 +120,13 @@ type Column = [Vec<Slice>; WORKLOADS.len()];
 pub(super) fn measure(tree: &Tree, program: &Path, options: &Options) -> TaskResult<()> {
     let directory = temporary_directory()?;
     let helper = build_go(&tree.root, directory.path(), &["postgres/main.go"])?;
-    let postgres = Postgres::start(options.scale)?;
+    let postgres = Postgres::start(options.scale, Duration::ZERO)?;
     let mut names = vec![format!("PostgreSQL {}", postgres.version)];
     let mut clusters = Vec::new();
     for &configuration in &options.modes {
         names.push(format!("sqlrep, {}", configuration.0));
-        let (scale, no_flags) = (options.scale, &|_| Vec::new());
-        let cluster = Sqlrep::start(program, configuration, scale, directory.path(), no_flags);
+        let (shape, no_flags) = ((options.scale, Duration::ZERO), &|_| Vec::new());
+        let cluster = Sqlrep::start(program, configuration, shape, directory.path(), no_flags);
         clusters.push(cluster?);
     }
     let mut columns = vec![Column::default(); names.len()];
@@ -137,7 +138,12 @@ pub(super) fn measure(tree: &Tree, program: &Path, options: &Options) -> TaskRes
             for at in 0..names.len() {
                 let column = (at + round + row) % names.len();
                 columns[column][row].push(match column.checked_sub(1) {
-                    None => postgres.slice(work, clients, foreign_keys, options.slice_ms)?,
+                    None => postgres.slice(
+                        work,
+                        (clients, Zone::Primary),
+                        foreign_keys,
+                        options.slice_ms,
+                    )?,
                     Some(cluster) => clusters[cluster].slice(&helper, workload, options)?,
                 });
             }

@@ -3,6 +3,7 @@
 
 use super::helper::Slice;
 use crate::clients::nodes::free_addresses;
+use crate::relay::distant;
 use crate::task::{TaskResult, output_of, temporary_directory, wait_for_success};
 use sqlrep_launcher::{Process, Signal};
 use std::fs::{self, File};
@@ -45,6 +46,13 @@ const HISTORY: &str = "INSERT INTO pgbench_history (tid, bid, aid, delta, mtime)
 
 const SELECT: &str = "SELECT abalance FROM pgbench_accounts WHERE aid = :aid;\n";
 
+/// The location of a client.
+#[derive(Clone, Copy)]
+pub(super) enum Zone {
+    Primary,
+    Other,
+}
+
 /// The servers, which are killed when this value is dropped.
 pub(super) struct Postgres {
     /// The primary comes first.
@@ -56,24 +64,28 @@ pub(super) struct Postgres {
     owner: Option<(u32, u32)>,
     /// The ports of the servers.
     ports: Vec<String>,
+    /// The option that reaches the primary from another zone.
+    distant_port: String,
     scale: u32,
 }
 
 impl Postgres {
-    /// Starts the servers and creates pgbench's tables.
-    pub(super) fn start(scale: u32) -> TaskResult<Self> {
+    /// Starts the servers and creates pgbench's tables. Each server has a zone of its own.
+    pub(super) fn start(scale: u32, round_trip: Duration) -> TaskResult<Self> {
         let version = newest_version().ok_or_else(|| {
             format!("{VERSIONS} has no PostgreSQL server (Debian: apt-get install postgresql)")
         })?;
         let directory = temporary_directory()?;
         let port = |address: &String| address.rsplit(':').next().unwrap_or_default().to_owned();
+        let addresses = free_addresses(1 + STANDBYS)?;
         let mut postgres = Self {
             servers: Vec::new(),
             owner: hand_over(directory.path())?,
             directory,
             programs: Path::new(VERSIONS).join(format!("{version}/bin")),
             version,
-            ports: free_addresses(1 + STANDBYS)?.iter().map(port).collect(),
+            ports: addresses.iter().map(port).collect(),
+            distant_port: format!("--port={}", port(&distant(&addresses[0], round_trip)?)),
             scale,
         };
         postgres.run("initdb", &["--auth=trust", "--username=postgres", "0"])?;
@@ -83,7 +95,8 @@ impl Postgres {
         postgres.run("pgbench", &["--initialize", "--foreign-keys", &scale])?;
         for standby in 1..=STANDBYS {
             let data = format!("--pgdata={standby}");
-            let flags = ["--write-recovery-conf", "--checkpoint=fast", &data];
+            let port = &postgres.distant_port;
+            let flags = ["--write-recovery-conf", "--checkpoint=fast", &data, port];
             postgres.run("pg_basebackup", &flags)?;
             postgres.start_server()?;
         }
@@ -153,7 +166,7 @@ impl Postgres {
     pub(super) fn slice(
         &self,
         work: &str,
-        clients: u32,
+        (clients, zone): (u32, Zone),
         foreign_keys: bool,
         milliseconds: u64,
     ) -> TaskResult<Slice> {
@@ -166,12 +179,17 @@ impl Postgres {
             }
             _ => format!("{VARIABLES}{TRANSFER}"),
         };
-        let path = self.directory.path().join("script.sql");
+        let (file, port) = match zone {
+            Zone::Primary => ("near.sql", None),
+            Zone::Other => ("distant.sql", Some(&self.distant_port)),
+        };
+        let path = self.directory.path().join(file);
         let written = fs::write(&path, script)
             .and_then(|()| chown(&path, self.owner.map(|(user, _)| user), None));
         written.map_err(|error| format!("{}: {error}", path.display()))?;
         let mut pgbench = self.command("pgbench");
-        pgbench.args(["--no-vacuum", "--protocol=prepared", "--file=script.sql"]);
+        pgbench.args(["--no-vacuum", "--protocol=prepared", "--file", file]);
+        pgbench.args(port);
         pgbench.arg(format!("--scale={}", self.scale));
         pgbench.arg(format!("--client={clients}"));
         pgbench.arg(format!("--time={}", milliseconds.div_ceil(1000)));
