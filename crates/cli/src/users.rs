@@ -49,6 +49,7 @@ enum Action {
     /// Replace the permissions or the databases of a user
     #[command(group(ArgGroup::new("new").required(true).multiple(true)
         .args(["perms", "database", "databases"])))]
+    #[command(override_usage = "sqlrep users permissions <--perms|--database|--databases> <NAME>")]
     Permissions {
         #[command(flatten)]
         user: User,
