@@ -81,8 +81,7 @@ fn the_undo_command_connects_like_the_rewind() {
            mkdir sqlrep; cp "$D/ca.pem" "$D/admin-password" sqlrep
            cp "$D/profile.toml" sqlrep/default.toml"#
     ));
-    assert!(init.out.starts_with("Create no,"), "{init:?}");
-    std::fs::create_dir(home.path().join("no")).unwrap();
+    assert!(home.path().join("no").is_dir(), "{init:?}");
     let by_flags =
         format!(r#"--addr https://{http} --user admin --password-file "$D/admin-password" "#);
     let mut server = program();
