@@ -258,7 +258,11 @@ impl BackupManager {
             ));
         }
         self.announce_databases(&authority, &chain).await?;
-        Box::pin(self.finish_configuration()).await?;
+        // A repair follows an append, which has stored the configuration of this cluster's backup.
+        let is_own = (provenance.stamp).is_some_and(|(_, stamp)| stamp.cluster == cluster.0);
+        if damaged.is_none() || !is_own {
+            Box::pin(self.finish_configuration()).await?;
+        }
         chain.upload_changes(&*self.tracker, self.now_ms()).await?;
         if may_start_chain {
             self.finish_new_chain(cluster, authority.predecessor())
