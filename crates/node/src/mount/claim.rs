@@ -1,6 +1,7 @@
 //! A connection's claim on the cluster's writer, which ends when the client's time is up.
 
 use super::chain::Chain;
+use super::keeper::Keeper;
 use super::line::{Line, Place, Turn};
 use super::seat::{Seat, Wait};
 use super::state::Mounts;
@@ -8,9 +9,8 @@ use sqlrep_core::{NodeId, WriteError};
 use sqlrep_env::Lock;
 use sqlrep_pages_wire::Hello;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of characters of a program's name in the status and the log.
@@ -55,10 +55,7 @@ struct Kept {
     until: Instant,
     /// Whether the client has been told that it has the writer.
     is_in_use: bool,
-    /// Set by whichever comes first: the task ends the hold, or the connection extends it. The two
-    /// run on different threads, so comparing the time can't decide that.
-    is_decided: Arc<AtomicBool>,
-    _task: JoinSet<()>,
+    keeper: Keeper,
 }
 
 impl Claim {
@@ -87,8 +84,8 @@ impl Claim {
     /// Prevents the hold from reaching its time limit. Returns false if the claim doesn't have the
     /// writer. Otherwise the caller must keep or release the writer next.
     pub(super) fn cancel_limit(&mut self) -> bool {
-        let cancel = |kept: &Kept| !kept.is_decided.swap(true, Ordering::AcqRel);
-        self.has_writer() && self.kept.as_ref().is_some_and(cancel)
+        // The keeper runs on another thread, so the time alone doesn't show whether it has ended.
+        self.has_writer() && self.kept.as_ref().is_some_and(|kept| kept.keeper.cancel())
     }
 
     /// Turns an offer of the writer into its use. Returns false if the claim has neither.
@@ -165,14 +162,13 @@ impl Claim {
     /// Keeps the writer for `limit` from now on. If `is_in_use`, the client has been told that it
     /// has the writer, and reaching the limit is reported.
     pub(super) fn keep(&mut self, limit: Duration, is_in_use: bool) {
+        self.kept = None;
         let (seat, chain, turn) = (self.seat(), self.chain(), self.turn.clone());
         let until = Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()));
         let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
         mounts.node.writer_process.store(process, Ordering::Relaxed);
-        let (mut task, is_decided) = (JoinSet::new(), Arc::<AtomicBool>::default());
-        let was_extended = is_decided.clone();
-        task.spawn(async move {
+        let keeper = Keeper::spawn(Box::pin(async move {
             let keep = async {
                 if let Some(chain) = chain {
                     chain.decided().await;
@@ -183,9 +179,6 @@ impl Claim {
             };
             // If the hold ends early, the commit obtains the writer again.
             let has_ended = timeout_at(until, keep).await.is_ok();
-            if was_extended.swap(true, Ordering::AcqRel) {
-                return;
-            }
             if is_in_use && !has_ended {
                 mounts.node.writer_timeouts.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(
@@ -197,15 +190,14 @@ impl Claim {
             mounts.forget_writer_process(&client);
             let turn = turn.lock().take();
             if let Some(turn) = turn {
-                // The client's next request aborts this task, and would withdraw a call.
+                // The client's next request cancels this task, and would withdraw a call.
                 turn.abandon();
             }
-        });
+        }));
         self.kept = Some(Kept {
             until,
             is_in_use,
-            is_decided,
-            _task: task,
+            keeper,
         });
     }
 
@@ -234,8 +226,7 @@ impl Claim {
     fn leave(&mut self) -> Option<Turn> {
         self.stop_keeping();
         self.place = None;
-        // The aborted task may still be running on another thread, so it keeps the old cell.
-        std::mem::take(&mut self.turn).lock().take()
+        self.turn.lock().take()
     }
 
     /// Leaves the queue or releases the writer, and waits until the leader has done so.

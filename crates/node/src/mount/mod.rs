@@ -25,6 +25,7 @@ mod connection;
 mod frames;
 mod head;
 mod holds;
+mod keeper;
 mod leases;
 mod line;
 mod reading;
