@@ -163,7 +163,7 @@ impl Mounts {
             self.markers.push(marker);
             let path = mount.path.display();
             let (background, serve): Service = if mount.is_directory() {
-                tracing::info!(%path, "mounted the directory");
+                tracing::info!(%path, mount.chains, "mounted the directory");
                 let (directory, task) =
                     Directory::start(node.admin(), files, source, options, problem);
                 (
@@ -171,7 +171,7 @@ impl Mounts {
                     Box::new(move |stream| Box::pin(directory.clone().serve(stream))),
                 )
             } else {
-                tracing::info!(%path, mount.read_only, "mounted the database");
+                tracing::info!(%path, mount.read_only, mount.chains, "mounted the database");
                 let cache = match mount.has_shared_cache() {
                     true => self.cache.clone(),
                     false => Cache::default(),
