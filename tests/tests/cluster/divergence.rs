@@ -12,10 +12,33 @@ use sqlrep_store::{Checksum, InstallEnd, Options, PageNumber, PinKind, Store, pa
 use std::path::Path;
 use std::sync::Arc;
 
+fn open_store(directory: &Path) -> Store {
+    let disk = Arc::new(RealDisk::open(directory).unwrap());
+    Store::open(Options::new(disk)).unwrap()
+}
+
+/// Writes rows and stops all nodes. In statement mode, it repeats that until the node `at` has two
+/// of the writes to replay, because the leader's clock can make any write a reset point.
+fn stop_after_writes(cluster: &mut Cluster, at: usize) {
+    until("the last writes follow the last reset point", || {
+        cluster.start_all();
+        for _ in 0..3 {
+            cluster.nodes[0].execute_ok("INSERT INTO t (text) VALUES ('the same everywhere')");
+        }
+        cluster.assert_same_checksums();
+        let status = cluster.nodes[at].status();
+        let applied = status["store"]["db_applied_index"].as_u64().unwrap();
+        for node in &mut cluster.nodes {
+            assert!(node.stop().success());
+        }
+        let stored = open_store(&cluster.nodes[at].directory).durable().position;
+        (mode() != "statement" || stored.unwrap().index + 2 <= applied).then_some(())
+    });
+}
+
 /// Reinstalls the database with one letter changed, and with valid hashes, checksum and position.
 fn install_diverged_database(directory: &Path) {
-    let disk = Arc::new(RealDisk::open(directory).unwrap());
-    let store = Store::open(Options::new(disk)).unwrap();
+    let store = open_store(directory);
     let pin = store.pin(PinKind::Backup);
     let end = pin.end().clone();
     let number = |page| PageNumber::new(page).unwrap();
@@ -69,11 +92,8 @@ fn check_detects_divergence_and_the_diverged_node_is_repaired() {
             "INSERT INTO t VALUES ({id}, 'the same everywhere')"
         ));
     }
-    cluster.assert_same_checksums();
-    for node in &mut cluster.nodes {
-        assert!(node.stop().success());
-    }
     let faulty = 2;
+    stop_after_writes(&mut cluster, faulty);
     install_diverged_database(&cluster.nodes[faulty].directory);
     // Two nodes that differ can't determine which has diverged until the third node responds.
     let bootstrap_flags = cluster.bootstrap_flags();
