@@ -6,13 +6,14 @@ use sqlrep_pages_wire::BeginMode;
 use crate::application::{Application, Application::Bundled, Connection};
 use crate::stand_in::Node;
 
+const CREATE: &str = "CREATE TABLE t (v UNIQUE); INSERT INTO t VALUES (1); CREATE TABLE other (v)";
 const ROWS: &str = "SELECT (SELECT group_concat(v) FROM t) || (SELECT count(*) FROM other)";
 
 /// Returns a connection in a transaction that sees the row 2, whose commit is undecided.
 fn begin<'a>(application: &'a Application, node: &Node) -> Connection<'a> {
     let marker = node.marker("app.db", |marker| marker.begin = BeginMode::Immediate);
     let connection = application.open(&marker);
-    connection.run("CREATE TABLE t (v UNIQUE); INSERT INTO t VALUES (1); CREATE TABLE other (v)");
+    connection.run(CREATE);
     // The commit comes from another process, so it doesn't pass through this one's cache.
     Application::python()
         .open(marker)
@@ -26,8 +27,15 @@ fn begin<'a>(application: &'a Application, node: &Node) -> Connection<'a> {
 #[test]
 fn undecided_pages_stay_out_of_the_cache_which_is_right_after_the_commit() {
     let node = Node::start();
-    let writer = begin(&Bundled, &node);
-    let reader = Bundled.open(node.marker("reader.db", |_| {}));
+    let marker = node.marker("app.db", |marker| marker.begin = BeginMode::Immediate);
+    // This process's cache must lack the durable pages, because it never replaces a page.
+    let python = Application::python();
+    let other = python.open(&marker);
+    other.run(CREATE);
+    other.run("INSERT INTO t VALUES (2)");
+    node.shared().is_undecided = true;
+    let [writer, reader] = [(); 2].map(|()| Bundled.open(&marker));
+    assert_eq!(writer.run(&format!("BEGIN; {ROWS}")), "1,20");
     assert_eq!(reader.run(ROWS), "10");
     node.shared().decide(true);
     writer.run("INSERT INTO other VALUES (3); COMMIT");

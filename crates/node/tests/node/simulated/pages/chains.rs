@@ -9,7 +9,7 @@ use sqlrep_pages_wire::{Commit, CommitKey, Level, Request, Response, State};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -350,10 +350,12 @@ fn a_busy_node_starves_nobody() {
         }
         let mut other = connect(&nodes[follower]).await;
         for _ in 0..10 {
-            let since = Instant::now();
-            write(&nodes[leader], INCREMENT.to_owned()).await;
-            execute(&mut other, INCREMENT).await;
-            assert!(since.elapsed() < 100 * MS, "{:?}", since.elapsed());
+            let others = async {
+                write(&nodes[leader], INCREMENT.to_owned()).await;
+                execute(&mut other, INCREMENT).await;
+            };
+            let finished = timeout(100 * MS, Box::pin(others)).await;
+            finished.expect("the other writers must get their turn");
         }
         is_done.store(true, Ordering::Relaxed);
         let commits: i64 = writers.join_all().await.iter().sum();
