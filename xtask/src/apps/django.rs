@@ -225,7 +225,9 @@ impl Gunicorn {
         let mut command = setup.with_library(&gunicorn);
         let process = Process::spawn(command.stdin(Stdio::null()).process_group(0));
         let mut server = Self(process.map_err(|error| format!("gunicorn: {error}"))?);
-        let ready = server.0.wait_until_ready(address, "/", START_TIMEOUT);
+        // Django's welcome page disappears when a project has its own views.
+        let page = "/admin/login/";
+        let ready = server.0.wait_until_ready(address, page, START_TIMEOUT);
         ready.map_err(|error| format!("gunicorn: {error}"))?;
         Ok(server)
     }
