@@ -12,7 +12,7 @@ use sqlrep_store::{Checksum, InstallEnd, Options, PageNumber, PinKind, Store, pa
 use std::path::Path;
 use std::sync::Arc;
 
-fn open_store(directory: &Path) -> Store {
+fn open_store(directory: &Path) -> Arc<Store> {
     let disk = Arc::new(RealDisk::open(directory).unwrap());
     Store::open(Options::new(disk)).unwrap()
 }
