@@ -8,11 +8,12 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Each release lists the flags that it added.
-const FLAGS: [&str; 4] = [
+const FLAGS: [&str; 5] = [
     include_str!("../../released/4d6e96b/flags.txt"),
     include_str!("../../released/a834171/flags.txt"),
     include_str!("../../released/a612d3f/flags.txt"),
     include_str!("../../released/cc58f3e/flags.txt"),
+    include_str!("../../released/8232460/flags.txt"),
 ];
 
 /// Each line is `COMMAND --flag=VALUE`. A flag that takes keywords lists them instead of `VALUE`.
@@ -72,28 +73,39 @@ fn matches_shape(then: &Value, now: &Value) -> bool {
 
 #[test]
 fn routes_of_4d6e96b_are_compatible() {
-    replay(include_str!("../../released/4d6e96b/answers.json"), 37);
+    replay(include_str!("../../released/4d6e96b/answers.json"), 37, &[]);
 }
 
 #[test]
 fn routes_of_a834171_are_compatible() {
-    replay(include_str!("../../released/a834171/answers.json"), 24);
+    replay(include_str!("../../released/a834171/answers.json"), 24, &[]);
 }
 
 #[test]
 fn routes_of_a612d3f_are_compatible() {
-    replay(include_str!("../../released/a612d3f/answers.json"), 12);
+    replay(include_str!("../../released/a612d3f/answers.json"), 12, &[]);
 }
 
 #[test]
 fn routes_of_cc58f3e_are_compatible() {
-    replay(include_str!("../../released/cc58f3e/answers.json"), 26);
+    replay(include_str!("../../released/cc58f3e/answers.json"), 26, &[]);
+}
+
+#[test]
+fn routes_of_8232460_are_compatible() {
+    let package = env!("CARGO_MANIFEST_DIR");
+    let auth = format!("--auth={package}/../../tests/released/8232460/users.json");
+    replay(
+        include_str!("../../released/8232460/answers.json"),
+        14,
+        &[auth],
+    );
 }
 
 /// Sends the recorded requests to a single node, in their order.
-fn replay(recorded: &str, requests: usize) {
+fn replay(recorded: &str, requests: usize, flags: &[String]) {
     let mut cluster = Cluster::new(1);
-    cluster.nodes[0].spawn(&[]);
+    cluster.nodes[0].spawn(flags);
     cluster.wait_until_ready();
     let exchanges: Vec<Value> = serde_json::from_str(recorded).unwrap();
     assert_eq!(exchanges.len(), requests);

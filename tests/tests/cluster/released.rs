@@ -140,6 +140,10 @@ fn data_directories_of_cc58f3e_keep_their_backup_and_their_feed() {
     assert_backup_and_feed_are_kept("cc58f3e");
 }
 
+fn data_directories_of_8232460_keep_their_backup_and_their_feed() {
+    assert_backup_and_feed_are_kept("8232460");
+}
+
 fn assert_backup_and_feed_are_kept(release: &str) {
     let stored = Stored::unpack(release);
     let cluster = stored.start_with_backup();
@@ -159,4 +163,5 @@ test_in_both_modes!(
     data_directories_of_a834171_open_and_their_backup_continues,
     data_directories_of_a612d3f_keep_their_backup_and_their_feed,
     data_directories_of_cc58f3e_keep_their_backup_and_their_feed,
+    data_directories_of_8232460_keep_their_backup_and_their_feed,
 );

@@ -20,6 +20,7 @@ const FIRST: &str = "SQLREP_TEST_RELEASED_4D6E96B";
 const SECOND: &str = "SQLREP_TEST_RELEASED_A834171";
 pub(crate) const THIRD: &str = "SQLREP_TEST_RELEASED_A612D3F";
 pub(crate) const FOURTH: &str = "SQLREP_TEST_RELEASED_CC58F3E";
+pub(crate) const FIFTH: &str = "SQLREP_TEST_RELEASED_8232460";
 
 pub(crate) fn released_program(release: &str) -> std::ffi::OsString {
     std::env::var_os(release)
@@ -233,12 +234,20 @@ fn backup_continues_during_an_upgrade_from_cc58f3e() {
     backup_continues_during_an_upgrade(FOURTH);
 }
 
+fn backup_continues_during_an_upgrade_from_8232460() {
+    backup_continues_during_an_upgrade(FIFTH);
+}
+
 fn all_nodes_serve_the_same_feed_during_an_upgrade_from_a612d3f() {
     all_nodes_serve_the_same_feed_during_an_upgrade(THIRD);
 }
 
 fn all_nodes_serve_the_same_feed_during_an_upgrade_from_cc58f3e() {
     all_nodes_serve_the_same_feed_during_an_upgrade(FOURTH);
+}
+
+fn all_nodes_serve_the_same_feed_during_an_upgrade_from_8232460() {
+    all_nodes_serve_the_same_feed_during_an_upgrade(FIFTH);
 }
 
 /// The transaction moves a unique value between rows, so the order of its events matters.
@@ -315,5 +324,9 @@ test_in_both_modes!(
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     backup_continues_during_an_upgrade_from_cc58f3e,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    backup_continues_during_an_upgrade_from_8232460,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     all_nodes_serve_the_same_feed_during_an_upgrade_from_cc58f3e,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    all_nodes_serve_the_same_feed_during_an_upgrade_from_8232460,
 );

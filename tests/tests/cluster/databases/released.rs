@@ -13,10 +13,23 @@ const NAMES: [&str; 7] = [
     "default", "Zoë.db", "empty", "late", "limited", "renamed", "template",
 ];
 
-/// Compares the catalog, and each database on each node, with what the release had.
+/// Compares the catalog, the users and each database on each node with what the release had.
 fn check(cluster: &Cluster, recorded: &Value) {
     for node in &cluster.nodes {
         assert_eq!(names(node), NAMES);
+        for (user, password) in recorded["users"].as_object().into_iter().flatten() {
+            // This route verifies a password even though anyone may use the cluster.
+            let status = |password: &str| {
+                let login = format!("Bearer {user}:{password}");
+                let response =
+                    node.request_with("GET", "/v1/databases", &[("authorization", &login)], "");
+                response.unwrap().status
+            };
+            assert_eq!(
+                [password.as_str().unwrap(), "wrong"].map(status),
+                [200, 401]
+            );
+        }
         for row in live(node) {
             let name = row["name"].as_str().unwrap();
             let limit = (name == "limited").then_some(1 << 20);
@@ -37,7 +50,18 @@ fn check(cluster: &Cluster, recorded: &Value) {
 }
 
 fn databases_of_cc58f3e_open_and_their_encrypted_backup_continues() {
-    let (directory, recorded) = unpack(&format!("cc58f3e-{}-databases", mode()));
+    assert_databases_are_kept("cc58f3e", "2026-12-31T18:12:25Z");
+}
+
+fn databases_and_users_of_8232460_open_and_their_encrypted_backup_continues() {
+    assert_databases_are_kept("8232460", "2027-01-01T23:08:22Z");
+}
+
+/// The backup has the database `deleted` as of `time`.
+fn assert_databases_are_kept(release: &str, time: &str) {
+    let (directory, recorded) = unpack(&format!("{release}-{}-databases", mode()));
+    let auth = format!("--auth={}", directory.path().join("users.json").display());
+    let auth = recorded.get("users").map(|_| &*auth);
     let backup = directory.path().join("backup");
     let key = format!(
         "--backup-key={}",
@@ -45,7 +69,7 @@ fn databases_of_cc58f3e_open_and_their_encrypted_backup_continues() {
     );
     let check_backup = || {
         let origin = format!("--restore-from={}", backup.display());
-        let mut restored = Cluster::with_flags(1, &[&origin, &key]);
+        let mut restored = Cluster::with_flags(1, &[&[&*origin, &key], auth.as_slice()].concat());
         restored.start_all();
         check(&restored, &recorded);
     };
@@ -53,11 +77,7 @@ fn databases_of_cc58f3e_open_and_their_encrypted_backup_continues() {
     // The nodes purge this database once the archive is a day old, so only its backup is checked.
     let (_directory, deleted) = restore(
         &backup,
-        &[
-            &key,
-            "--database=deleted",
-            "--timestamp=2026-12-31T18:12:25Z",
-        ],
+        &[&key, "--database=deleted", &format!("--timestamp={time}")],
     );
     let count = Connection::open(deleted)
         .unwrap()
@@ -65,7 +85,10 @@ fn databases_of_cc58f3e_open_and_their_encrypted_backup_continues() {
     assert_eq!(count, Ok(120));
 
     let destination = format!("--backup={}", backup.display());
-    let cluster = start_stored(directory.path(), &[&destination, &key]);
+    let cluster = start_stored(
+        directory.path(),
+        &[&[&*destination, &key], auth.as_slice()].concat(),
+    );
     check(&cluster, &recorded);
     let node = &cluster.nodes[0];
     write_with(node, "renamed", "durable=backup", "CREATE TABLE more (x)");
@@ -88,4 +111,7 @@ fn databases_of_cc58f3e_open_and_their_encrypted_backup_continues() {
     cluster.assert_same_checksums();
 }
 
-test_in_both_modes!(databases_of_cc58f3e_open_and_their_encrypted_backup_continues);
+test_in_both_modes!(
+    databases_of_cc58f3e_open_and_their_encrypted_backup_continues,
+    databases_and_users_of_8232460_open_and_their_encrypted_backup_continues
+);

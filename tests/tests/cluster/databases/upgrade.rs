@@ -5,9 +5,17 @@ use super::{create, succeed, sum};
 use crate::cluster::Cluster;
 use crate::mode::test_in_both_modes;
 use crate::released::unpack;
-use crate::upgrade::{FOURTH, make_leader, spawn, spawn_released};
+use crate::upgrade::{FIFTH, FOURTH, make_leader, spawn, spawn_released};
 
 fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
+    databases_and_their_backup_continue_during_an_upgrade(FOURTH);
+}
+
+fn databases_and_their_backup_continue_during_an_upgrade_from_8232460() {
+    databases_and_their_backup_continue_during_an_upgrade(FIFTH);
+}
+
+fn databases_and_their_backup_continue_during_an_upgrade(release: &str) {
     let (directory, _) = unpack("cc58f3e-page-databases");
     let key = format!(
         "--backup-key={}",
@@ -17,7 +25,7 @@ fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
     let destination = format!("--backup={}", backup.display());
     let flags = ["--databases", &destination, &key, "--backup-interval=20ms"];
     let mut cluster = Cluster::with_flags(3, &flags);
-    spawn_released(FOURTH, &mut cluster, 0..3);
+    spawn_released(release, &mut cluster, 0..3);
     create(&cluster.nodes[0], "deleted", 100);
     succeed(&cluster.nodes[0], &["db", "delete", "deleted"]);
     // The values in the database named N add up to N.
@@ -27,7 +35,7 @@ fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
         cluster.nodes[at].stop();
         match is_new {
             true => spawn(&mut cluster, at),
-            false => spawn_released(FOURTH, &mut cluster, at..at + 1),
+            false => spawn_released(release, &mut cluster, at..at + 1),
         }
         for (leader, follower) in [(0, 2), (2, 0)] {
             make_leader(&mut cluster, leader);
@@ -53,4 +61,6 @@ fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
 test_in_both_modes!(
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    databases_and_their_backup_continue_during_an_upgrade_from_8232460,
 );

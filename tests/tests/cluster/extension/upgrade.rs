@@ -7,7 +7,7 @@ use super::directory::{READ, directory, wait_for_files};
 use super::mounted::metric;
 use crate::cluster::Cluster;
 use crate::command::run;
-use crate::upgrade::{FOURTH, THIRD, make_leader, released_program};
+use crate::upgrade::{FIFTH, FOURTH, THIRD, make_leader, released_program};
 use crate::waiting::until;
 use serde_json::json;
 use std::ffi::OsStr;
@@ -59,6 +59,12 @@ fn libraries_of_both_releases_write_during_an_upgrade_from_cc58f3e() {
     libraries_of_both_releases_write_during_an_upgrade(FOURTH);
 }
 
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn libraries_of_both_releases_write_during_an_upgrade_from_8232460() {
+    libraries_of_both_releases_write_during_an_upgrade(FIFTH);
+}
+
 fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
     let (old, new) = (
         released_program(release),
@@ -102,8 +108,18 @@ fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
 #[test]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_cc58f3e() {
+    a_mounted_directory_serves_both_libraries_during_an_upgrade(FOURTH);
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_8232460() {
+    a_mounted_directory_serves_both_libraries_during_an_upgrade(FIFTH);
+}
+
+fn a_mounted_directory_serves_both_libraries_during_an_upgrade(release: &str) {
     let (old, new) = (
-        released_program(FOURTH),
+        released_program(release),
         env!("CARGO_BIN_EXE_sqlrep").into(),
     );
     let mut cluster = Cluster::with_flags(3, &["--mode=page", "--databases"]);
@@ -112,7 +128,7 @@ fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_cc58f3e() {
         directory(&cluster, at)
     });
     cluster.wait_until_ready();
-    let libraries = || [released_library(FOURTH), Library::new()];
+    let libraries = || [released_library(release), Library::new()];
     let (applications, libraries) = (libraries().map(Application::python_with), libraries());
     let kept = applications[0].open(directories[0].join("kept.db"));
     kept.run("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 0 v");

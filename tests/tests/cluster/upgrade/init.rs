@@ -1,6 +1,6 @@
 //! The files that an earlier `sqlrep init` wrote serve this release's nodes, clients and `init`.
 
-use super::{FOURTH, released_program};
+use super::{FIFTH, FOURTH, released_program};
 use crate::backups::restore;
 use crate::cluster::Cluster;
 use crate::command::{BINARY, Run, TEST_ENVIRONMENT, run};
@@ -46,7 +46,17 @@ fn start(program: &OsStr, node: &mut NodeProcess, voters: usize) {
 #[test]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn the_files_of_cc58f3e_serve_an_upgrade_a_new_machine_and_a_restore() {
-    let (old, new) = (&*released_program(FOURTH), OsStr::new(BINARY));
+    the_files_serve_an_upgrade_a_new_machine_and_a_restore(FOURTH);
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn the_files_of_8232460_serve_an_upgrade_a_new_machine_and_a_restore() {
+    the_files_serve_an_upgrade_a_new_machine_and_a_restore(FIFTH);
+}
+
+fn the_files_serve_an_upgrade_a_new_machine_and_a_restore(release: &str) {
+    let (old, new) = (&*released_program(release), OsStr::new(BINARY));
     let (mut cluster, backup) = (Cluster::new(3), tempfile::tempdir().unwrap());
     let nodes = &mut cluster.nodes;
     init(
