@@ -150,8 +150,8 @@ impl<M: StateMachine> Client<M> {
         Ok((opened.map_err(|error| unreachable(&error))?, took))
     }
 
-    /// Sends a heartbeat. Openraft measures the lease from the time at which it issued the request,
-    /// so a standby pause here never extends a lease.
+    /// Sends a heartbeat. A lease is measured from a time before this call, so a standby pause here
+    /// never extends it.
     pub(super) async fn heartbeat(
         &mut self,
         request: ControlRequest,

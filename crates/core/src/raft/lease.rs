@@ -11,6 +11,7 @@
 //! depends on the member's settings, which this node does not know, so the lease is the minimum
 //! over all profiles (`Settings::lease_duration`). Until it expires there is no other leader, even
 //! if the metrics that report `t` are stale, because newer metrics can only report a later time.
+//! The metrics can overstate `t`, so `Raft::leased` also requires the time that `proof` records.
 //!
 //! Stale metrics can hide only this node's own actions: a leadership transfer, a vote, or a commit.
 //! These affect other nodes only after a message has left this node, and every such message is

@@ -11,11 +11,12 @@
 //!                                    wire                       message types
 //! ```
 //!
-//! `lease` checks the leader lease, `vote_guard` delays votes until leases have ended, and `gate`
-//! delays commits for the holders of read leases. `addresses` holds address overrides, and `timers`
-//! drives heartbeats and elections. `commit_notify` and `standby` reduce the number of messages to
-//! followers. `runtime` and `election_pace` let elections succeed on slow disks. `shared` holds the
-//! state that all of these share.
+//! `proof` records when a quorum last supported this leader. `lease` checks the leader lease,
+//! `vote_guard` delays votes until leases have ended, and `gate` delays commits for the holders of
+//! read leases. `addresses` holds address overrides, and `timers` drives heartbeats and elections.
+//! `commit_notify` and `standby` reduce the number of messages to followers. `runtime` and
+//! `election_pace` let elections succeed on slow disks. `shared` holds the state that all of these
+//! share.
 //!
 //! Node ids are plain `u64` inside openraft and [`NodeId`] outside. An out-of-range id from a peer
 //! is rejected when it is decoded.
@@ -24,8 +25,9 @@
 //!
 //! - Entries that conflict with a snapshot are truncated before the snapshot is installed, and a
 //!   purge waits for the installation.
-//! - A leader counts itself toward a quorum only after its own flush, and a follower responds only
-//!   after its flush. Only entries of the current term are committed directly.
+//! - A leader counts itself toward a quorum only after its own flush, and a follower responds to an
+//!   append only after its flush. Only entries of the current term are committed directly.
+//! - A follower sends one response for each request of a stream, in order.
 //! - Only the responses on append streams and the callbacks of the log advance the commit position,
 //!   and either may be delayed.
 //! - A transfer request that names a third node only ends the receiver's lease for that term.
@@ -48,6 +50,7 @@ mod log;
 mod machine;
 mod members;
 mod network;
+mod proof;
 mod propose;
 mod read_index;
 mod runtime;

@@ -73,11 +73,17 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let shared = self.shared();
         let request = AppendRequest::out(request, &shared.lease, &shared.state.frontier).await;
+        let sent = (request.vote.term, shared.proofs.now());
         let request = ControlRequest::Heartbeat(request);
-        match self.heartbeat(request, option.soft_ttl()).await? {
-            ControlResponse::Heartbeat(beat) => convert(beat.into_raft()),
-            _ => mismatch("a heartbeat"),
+        let ControlResponse::Heartbeat(beat) = self.heartbeat(request, option.soft_ttl()).await?
+        else {
+            return mismatch("a heartbeat");
+        };
+        let response = convert(beat.into_raft())?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.shared().proofs.record(self.node(), sent);
         }
+        Ok(response)
     }
 
     fn stream_append<'s, S>(

@@ -5,6 +5,7 @@ use crate::raft::commit_notify::CommitNotifier;
 use crate::raft::election_pace::ElectionPace;
 use crate::raft::gate::Gate;
 use crate::raft::lease::Lease;
+use crate::raft::proof::Proofs;
 use crate::raft::snapshot::Inbox;
 use crate::raft::standby::Standby;
 use crate::raft::timers::Timers;
@@ -24,6 +25,7 @@ pub(crate) struct RaftShared<M: StateMachine> {
     pub transport: Arc<dyn Transport>,
     /// Tracks lease revocations and the commit position that a lease read must include.
     pub lease: Arc<Lease>,
+    pub proofs: Arc<Proofs>,
     pub vote_guard: VoteGuard,
     pub election_pace: Arc<ElectionPace>,
     pub gate: Arc<Gate>,
@@ -91,6 +93,7 @@ impl<M: StateMachine> RaftShared<M> {
         let (cluster, members) = watch::channel(Arc::default());
         Arc::new(Self {
             replacer: Replacer::new(state.clone(), worker.clone()),
+            proofs: Arc::new(Proofs::new(state.node, state.lease_clock.clone())),
             vote_guard: VoteGuard::new(state.lease_clock.clone()),
             gate: Arc::new(Gate::new(state.node, state.lease_clock.clone())),
             state,

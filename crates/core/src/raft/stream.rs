@@ -19,11 +19,12 @@
 
 use super::client::{Client, Rpc, unreachable};
 use super::wire::{AppendRequest, AppendResponse};
-use super::{TypeConfig, entry_id};
+use super::{TypeConfig, entry_id, vote_out};
 use crate::codec::{self, CodecError};
 use crate::raft::commit_notify::CommitNotifier;
 use crate::raft::gate::Gate;
 use crate::raft::lease::Lease;
+use crate::raft::proof::{Proofs, Sent};
 use crate::raft::standby::{Standby, Streak};
 use crate::state::Frontier;
 use crate::{
@@ -32,10 +33,12 @@ use crate::{
 };
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::BoxStream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use openraft::type_config::TypeConfigExt;
+use sqlrep_env::Lock;
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
@@ -59,8 +62,8 @@ struct Window {
     /// Maximum number of append requests in flight.
     requests: usize,
     slots: Semaphore,
-    /// Number of requests in flight.
-    in_flight: AtomicUsize,
+    /// The requests in flight, in the order in which their responses arrive.
+    in_flight: Lock<VecDeque<Sent>>,
     /// One past the last entry that the follower has acknowledged on this stream, or zero if there
     /// is none yet.
     matched_end: AtomicU64,
@@ -73,7 +76,7 @@ impl Window {
         Self {
             requests,
             slots: Semaphore::new(requests),
-            in_flight: AtomicUsize::new(0),
+            in_flight: Lock::default(),
             matched_end: AtomicU64::new(0),
             complete: watch::channel(false).0,
         }
@@ -96,7 +99,7 @@ impl Window {
     }
 
     fn is_drained(&self) -> bool {
-        self.in_flight.load(Ordering::Acquire) == 0
+        self.in_flight.lock().is_empty()
     }
 
     /// Returns whether all requests have been sent and have a response.
@@ -129,6 +132,7 @@ struct Requests {
     to: NodeId,
     window: Arc<Window>,
     lease: Arc<Lease>,
+    proofs: Arc<Proofs>,
     frontier: Arc<Frontier>,
     gate: Arc<Gate>,
     commit_notifier: Arc<CommitNotifier>,
@@ -137,6 +141,7 @@ struct Requests {
 
 struct Responses {
     from: NodeId,
+    proofs: Arc<Proofs>,
     gate: Arc<Gate>,
     receiver: Box<dyn FrameReceiver>,
     _writer: Writer,
@@ -176,6 +181,7 @@ where
         to: client.node(),
         window: window.clone(),
         lease: shared.lease.clone(),
+        proofs: shared.proofs.clone(),
         frontier: shared.state.frontier.clone(),
         gate: shared.gate.clone(),
         commit_notifier: shared.commit_notifier.clone(),
@@ -184,6 +190,7 @@ where
     let writing = requests.write_all(sender, input);
     let responses = Responses {
         from: client.node(),
+        proofs: shared.proofs.clone(),
         gate: shared.gate.clone(),
         receiver,
         _writer: Writer(TypeConfig::spawn(writing)),
@@ -220,9 +227,10 @@ impl Requests {
                 // ends.
                 return std::future::pending().await;
             };
-            let before = window.in_flight.fetch_add(1, Ordering::AcqRel);
+            let sent = (vote_out(&request.vote).term, self.proofs.now());
+            window.in_flight.lock().push_back(sent);
             debug_assert!(
-                before < window.requests,
+                window.in_flight.lock().len() <= window.requests,
                 "requests in flight exceed the window"
             );
             let passed = window.committed_without_follower(&request);
@@ -259,7 +267,6 @@ impl Responses {
         }
         match self.response().await {
             Ok(Some(response)) => {
-                self.window.in_flight.fetch_sub(1, Ordering::AcqRel);
                 self.window.slots.add_permits(1);
                 if let Ok(Some(id)) = &response {
                     let end = id.index().saturating_add(1);
@@ -300,11 +307,15 @@ impl Responses {
                 false => Err(StreamError::Ended),
             };
         };
-        if self.window.is_drained() {
+        let Some(sent) = self.window.in_flight.lock().pop_front() else {
             let what = "received a response without a request".to_owned();
             return Err(CodecError::Meaning(what).into());
+        };
+        let response = codec::decode::<AppendResponse>(&frame)?.into_raft()?;
+        if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
+            self.proofs.record(self.from, sent);
         }
-        Ok(Some(codec::decode::<AppendResponse>(&frame)?.into_raft()?))
+        Ok(Some(response))
     }
 }
 
@@ -330,7 +341,7 @@ async fn cut_off(
 async fn silence(window: &Window, limit: Duration) {
     let mut before = false;
     loop {
-        let now = window.in_flight.load(Ordering::Acquire) > 0;
+        let now = !window.is_drained();
         if before && now {
             return;
         }
@@ -383,14 +394,19 @@ mod tests {
     async fn responses(link: Link, in_flight: usize) -> Responses {
         let Link { sender, receiver } = link;
         let window = Arc::new(Window::new(4));
-        window.in_flight.fetch_add(in_flight, Ordering::AcqRel);
         let clock = LeaseClock::new(sqlrep_env::Env::inline(1).clock, &Settings::default());
+        let proofs = Arc::new(Proofs::new(NodeId::new(1).unwrap(), clock.clone()));
+        window
+            .in_flight
+            .lock()
+            .resize(in_flight, (crate::Term(1), proofs.now()));
         let gate = Arc::new(Gate::new(NodeId::new(1).unwrap(), clock));
         let to = NodeId::new(2).unwrap();
         let requests = Requests {
             to,
             window: window.clone(),
             lease: Arc::default(),
+            proofs: proofs.clone(),
             frontier: Arc::default(),
             gate: gate.clone(),
             commit_notifier: Arc::default(),
@@ -401,6 +417,7 @@ mod tests {
         let writer = async { Writer(TypeConfig::spawn(writing)) };
         Responses {
             from: to,
+            proofs,
             gate,
             receiver,
             _writer: super::super::scoped(1, writer).await,

@@ -13,6 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, ServerState};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -190,7 +191,8 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Returns the time since a quorum acknowledged this leader, or `None` if this node is not the
-    /// leader. Openraft's leader does not step down when it is partitioned.
+    /// leader. Openraft's leader does not step down when it is partitioned. This is openraft's
+    /// estimate, which can be too low, so a read must use [`proof_age`](Self::proof_age).
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
         self.leader_term()?;
         let metrics = self.openraft.metrics();
@@ -228,7 +230,24 @@ impl<M: StateMachine> Raft<M> {
         let metrics = self.openraft.metrics();
         let metrics = metrics.borrow_watched();
         let length = self.state().settings.lease_duration();
-        self.shared.lease.valid_term(&metrics, self.node(), length)
+        let term = self
+            .shared
+            .lease
+            .valid_term(&metrics, self.node(), length)?;
+        let voters = metrics.membership_config.membership().get_joint_config();
+        (self.shared.proofs.age(term, voters) < length).then_some(term)
+    }
+
+    /// Calls `read` with the sets of voters of the effective membership.
+    pub(super) fn with_voters<T>(&self, read: impl FnOnce(&[BTreeSet<u64>]) -> T) -> T {
+        let metrics = self.openraft.metrics();
+        let metrics = metrics.borrow_watched();
+        read(metrics.membership_config.membership().get_joint_config())
+    }
+
+    /// Returns the time since a quorum provably supported this node as the leader of `term`.
+    pub(crate) fn proof_age(&self, term: Term) -> Duration {
+        self.with_voters(|voters| self.shared.proofs.age(term, voters))
     }
 
     /// Returns the position that a weak read must wait for, if the read arrived before this call:

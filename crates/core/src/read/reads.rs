@@ -302,7 +302,11 @@ impl<M: StateMachine> Reads<M> {
             return Ok(());
         };
         let follows = || self.state.contact.is_fresh(limit, bound.freshness_strict);
-        let is_fresh = match self.raft.quorum_age() {
+        let is_fresh = match self
+            .raft
+            .leader_term()
+            .map(|term| self.raft.proof_age(term))
+        {
             // A partitioned leader's data becomes stale just like a follower's.
             Some(age) => age <= limit && (self.has_applied_own_term() || follows()),
             None => follows(),

@@ -27,6 +27,7 @@ mod outdated;
 mod pacing;
 mod peer_calls;
 mod priority;
+mod proof;
 mod proxy;
 mod quarantine;
 mod readiness;
@@ -90,6 +91,7 @@ struct EchoService(NodeId);
 impl PeerService for EchoService {
     async fn call(&self, from: NodeId, request: Bytes) -> Bytes {
         let request = String::from_utf8_lossy(&request);
+        assert!(request != "panic", "on purpose");
         if request.starts_with("slow") {
             tokio::time::sleep(10 * SECOND).await;
         }
