@@ -1,7 +1,9 @@
 //! Obtains and renews the lease of a singleton through a mount's socket. The rules are those of
 //! `docs/internals/decisions/0010-singletons.md`.
 
+use super::deadline::Deadline;
 use crate::terminal;
+use sqlrep_env::{Clock, Env};
 use sqlrep_extension::Error;
 use sqlrep_extension::direct::{check_served, read_marker, supervise};
 use sqlrep_pages_wire::singleton::{Action, GENERATION_VARIABLE, Reply, Request, deadlines};
@@ -12,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 /// It outlasts an election or a restart of the node, and a successor still starts within 15 s.
 const LEASE_MS: u32 = 10_000;
@@ -26,6 +28,7 @@ const RELEASE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Lease {
     name: String,
     holder: u64,
+    clock: Arc<dyn Clock>,
     /// The program's mounts. Requests go to the first.
     mounts: Arc<[PathBuf]>,
     /// The first mount, as it was last read. The lock keeps a release behind an abandoned request.
@@ -38,24 +41,23 @@ pub(crate) struct Lease {
     said: RefCell<String>,
 }
 
-#[derive(Clone, Copy)]
 pub(super) struct Grant {
     pub(super) generation: u64,
     /// When the last successful request was sent.
-    sent: Instant,
+    sent: Deadline,
 }
 
 impl Grant {
     /// Returns when the program must be told to stop, and when it must be killed.
-    fn deadlines(self) -> (Instant, Instant) {
+    fn deadlines(&self) -> (Deadline, Deadline) {
         let (stop, kill) = deadlines(Duration::from_millis(LEASE_MS.into()));
-        (self.sent + stop, self.sent + kill)
+        (self.sent.after(stop), self.sent.after(kill))
     }
 }
 
 pub(super) struct Loss {
     pub(super) why: String,
-    pub(super) kill_at: Instant,
+    pub(super) kill_at: Deadline,
 }
 
 /// Reads the marker of a mount or a mounted directory, which its node may have yet to write.
@@ -94,15 +96,21 @@ impl Lease {
                 "--singleton needs the path of the program's mount, in --mount or SQLREP_MARKERS",
             );
         }
+        let env = Env::real();
         Ok(Self {
             name: name.to_owned(),
-            holder: sqlrep_env::Env::real().entropy.next(),
+            holder: env.entropy.next(),
+            clock: env.clock,
             mounts: mounts.into(),
             marker: Arc::default(),
             may_hold: Cell::new(false),
             has_worked: Cell::new(false),
             said: RefCell::default(),
         })
+    }
+
+    pub(super) fn now(&self) -> Deadline {
+        Deadline::now(self.clock.clone())
     }
 
     fn say(&self, state: &str) {
@@ -175,14 +183,14 @@ impl Lease {
     /// Waits until the program may start.
     pub(super) async fn acquire(&self) -> Result<Grant, String> {
         loop {
-            let (sent, held) = (Instant::now(), self.may_hold.replace(true));
+            let (sent, held) = (self.now(), self.may_hold.replace(true));
             let reply = self.call(Action::Acquire(LEASE_MS)).await;
             match reply.inspect(|_| self.has_worked.set(true)) {
                 Ok(Reply::Granted(generation)) => {
                     self.say("starting the program here");
                     let grant = Grant { generation, sent };
                     // This process may have been frozen since it sent the request.
-                    if Instant::now() < grant.deadlines().0 {
+                    if !grant.deadlines().0.has_passed() {
                         return Ok(grant);
                     }
                 }
@@ -210,14 +218,11 @@ impl Lease {
             let (stop_at, kill_at) = grant.deadlines();
             let renewal = async {
                 sleep(PAUSE).await;
-                (
-                    Instant::now(),
-                    self.call(Action::Renew(grant.generation)).await,
-                )
+                (self.now(), self.call(Action::Renew(grant.generation)).await)
             };
             let renewed = tokio::select! {
-                () = sleep_until(stop_at) => None,
-                renewed = renewal => Some(renewed).filter(|_| Instant::now() < stop_at),
+                () = stop_at.wait() => None,
+                renewed = renewal => Some(renewed).filter(|_| !stop_at.has_passed()),
             };
             match renewed {
                 Some((sent, Ok(Reply::Granted(_)))) => (grant.sent, cause) = (sent, None),
@@ -249,5 +254,48 @@ impl Lease {
             }
             sleep(PAUSE).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_env::{Moment, UnixMillis};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The clock of a machine that is suspended for a minute after its first second.
+    struct Suspended(Instant);
+
+    impl Clock for Suspended {
+        fn now(&self) -> Moment {
+            Moment(self.0.elapsed())
+        }
+
+        fn wall(&self) -> UnixMillis {
+            UnixMillis(0)
+        }
+
+        fn continuous(&self) -> Option<Moment> {
+            Some(
+                self.now()
+                    .after(60 * SECOND * u32::from(self.0.elapsed() > SECOND)),
+            )
+        }
+    }
+
+    /// Rule 50: a successor may have started during the suspend.
+    #[tokio::test(start_paused = true)]
+    async fn a_suspend_ends_the_lease_of_a_supervisor_that_is_cut_off() {
+        let (mut lease, began) = (
+            Lease::new("a", vec!["a.db".into()]).unwrap(),
+            Instant::now(),
+        );
+        lease.clock = Arc::new(Suspended(began));
+        let _unanswered_request = lease.marker.lock().await;
+        let (generation, sent) = (1, lease.now());
+        let loss = lease.keep(Grant { generation, sent }).await;
+        assert_eq!(began.elapsed(), SECOND + PAUSE);
+        assert!(loss.kill_at.has_passed());
     }
 }

@@ -1,5 +1,6 @@
 //! Runs the program of `sqlrep mount`, or of `sqlrep run --singleton`, as a child process.
 
+mod deadline;
 mod lease;
 mod program;
 
@@ -125,7 +126,7 @@ async fn run_singleton(subject: &dyn Subject, lease: &Lease, events: &mut Events
             biased;
             loss = lease.keep(grant) => loss,
             code = events.forward_until_exit(&mut program) => {
-                program.stop_group(Instant::now() + GROUP_GRACE).await?;
+                program.stop_group(lease.now().after(GROUP_GRACE)).await?;
                 return code;
             }
         };

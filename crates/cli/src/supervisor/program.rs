@@ -1,5 +1,6 @@
 //! The supervised process, and the process group of a singleton.
 
+use super::deadline::Deadline;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
@@ -10,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, io};
 use tokio::process::Child;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// Interval between two checks whether a process group is empty, for which there is no event.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -67,7 +68,7 @@ impl Program {
     }
 
     /// Tells the process group to stop, and kills what is left of it at `kill_at`.
-    pub(super) async fn stop_group(&mut self, kill_at: Instant) -> io::Result<()> {
+    pub(super) async fn stop_group(&mut self, kill_at: Deadline) -> io::Result<()> {
         let id = self.id;
         let send = |signal| match kill_process_group(id, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
@@ -76,7 +77,7 @@ impl Program {
             ))),
         };
         send(Signal::TERM)?;
-        while Instant::now() < kill_at {
+        while !kill_at.has_passed() {
             if self.child.try_wait()?.is_some() && test_kill_process_group(id).is_err() {
                 return Ok(());
             }
