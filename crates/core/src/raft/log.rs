@@ -211,7 +211,16 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        all_in(self.read(start..end, self.read_bytes_max).await?)
+        let is_purged = |error: &io::Error| {
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+            matches!(cause, Some(StorageError::Purged { .. }))
+        };
+        match self.read(start..end, self.read_bytes_max).await {
+            // A purge doesn't wait for the last read of a closed stream. An error would stop Raft,
+            // while openraft turns an empty result into a heartbeat.
+            Err(error) if is_purged(&error) => Ok(Vec::new()),
+            read => all_in(read?),
+        }
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
@@ -378,5 +387,21 @@ mod tests {
             .collect()
             .await;
         assert_eq!(indexes, [3, 4, 5, 6, 7]);
+    }
+
+    #[tokio::test]
+    async fn a_purge_that_overtakes_a_read_for_replication_is_no_error() {
+        let mut adapter = adapter(9, None);
+        adapter.log.set_floor(Some(LogIndex(5)));
+        adapter.purge(log_id(id(5))).await.unwrap();
+        assert!(adapter.read(3..8, 1).await.is_err());
+        assert_eq!(
+            adapter.limited_get_log_entries(3, 8).await.unwrap().len(),
+            0
+        );
+        assert_eq!(
+            adapter.limited_get_log_entries(6, 7).await.unwrap().len(),
+            1
+        );
     }
 }

@@ -51,7 +51,7 @@ fn convert<T>(result: Result<T, CodecError>) -> Rpc<T> {
     result.map_err(|error| failed(error.to_string()))
 }
 
-/// Converts the response to a vote or pre-vote request.
+/// Converts the response to a vote request.
 fn vote(response: ControlResponse) -> Rpc<VoteResponse<TypeConfig>> {
     match response {
         ControlResponse::Vote {
@@ -61,6 +61,14 @@ fn vote(response: ControlResponse) -> Rpc<VoteResponse<TypeConfig>> {
         } => convert(ballot_in(vote, granted, last)),
         _ => mismatch("a vote request"),
     }
+}
+
+/// Like [`vote`], without saying whether the voter's candidate has won. Openraft would take that
+/// for a newer vote than this node's own for the same candidate, and restart its election timer.
+fn pre_vote(response: ControlResponse) -> Rpc<VoteResponse<TypeConfig>> {
+    let mut response = vote(response)?;
+    response.vote.committed = false;
+    Ok(response)
 }
 
 impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
@@ -125,7 +133,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
             return Err(failed("the previous election may still succeed"));
         }
         let request = ControlRequest::PreVote(Ballot::out(&request));
-        vote(self.call(request, option.soft_ttl()).await?)
+        pre_vote(self.call(request, option.soft_ttl()).await?)
     }
 
     async fn full_snapshot(
@@ -152,5 +160,20 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
             ControlResponse::Transfer(response) => convert(transfer_in(response)),
             _ => mismatch("a leader transfer"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_pre_vote_reports_only_the_term_and_the_candidate() {
+        let rejection = ControlResponse::Vote {
+            vote: vote_out(&RaftVote::new_committed(4, 2)),
+            granted: false,
+            last: None,
+        };
+        assert_eq!(pre_vote(rejection).unwrap().vote, RaftVote::new(4, 2));
     }
 }

@@ -99,6 +99,9 @@ impl AppendRequest {
         frontier: &Frontier,
     ) -> Self {
         let committed = request.leader_commit.as_ref().map(entry_id);
+        // On a runtime with several threads, the stream of an earlier term can pick up this node's
+        // next commit position. A follower would apply the earlier term's entries up to it.
+        let committed = committed.filter(|id| id.term <= vote_out(&request.vote).term);
         lease.record_commit(committed);
         frontier.raise(committed).await;
         Self {
@@ -603,5 +606,20 @@ mod tests {
         is(&SnapshotProgress::From(9), &[b"\x04\x09"]);
         let offer = SnapshotProgress::Offer(Bytes::from_static(b"some"));
         is(&offer, &[b"\x05\x04some"]);
+    }
+
+    #[tokio::test]
+    async fn a_request_carries_no_commit_position_of_a_later_term() {
+        for (term, is_sent) in [(3, true), (4, true), (5, false)] {
+            let (term, index) = (Term(term), LogIndex(9));
+            let request = AppendEntriesRequest {
+                vote: RaftVote::new_committed(4, 1),
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: Some(log_id(EntryId { term, index })),
+            };
+            let sent = AppendRequest::out(request, &Lease::default(), &Frontier::default()).await;
+            assert_eq!(sent.committed.is_some(), is_sent);
+        }
     }
 }

@@ -15,12 +15,16 @@ pub(crate) struct FaultyLog {
     log: MemoryLog,
     /// Whether appends and votes fail permanently.
     pub(crate) broken: Arc<AtomicBool>,
+    /// Whether the next check for space panics, and whether the next read does.
+    pub(crate) panics: Arc<[AtomicBool; 2]>,
     /// Number of upcoming `is_syncing` calls that return `true`.
     pub(crate) syncing_checks: Arc<AtomicU64>,
     /// While the log is full, the number of appends that still succeed.
     left: Arc<Mutex<Option<u8>>>,
     /// The end of a stall. Appends complete only after this time.
     stalled_until: Arc<Mutex<Option<Instant>>>,
+    /// If set, the last entry that would survive a power loss.
+    pub(crate) synced: Arc<Mutex<Option<EntryId>>>,
     /// The time of one sync, in milliseconds.
     pub(crate) sync_ms: Arc<AtomicU64>,
 }
@@ -97,6 +101,7 @@ impl LogStore for FaultyLog {
         self.log.state()
     }
     fn read(&self, range: Range<LogIndex>, bytes_max: usize, done: Done<Vec<Entry>>) {
+        assert!(!self.panics[1].swap(false, Ordering::Relaxed), "on purpose");
         self.log.read(range, bytes_max, done);
     }
     fn append(&self, entries: Vec<Entry>, done: Done<()>) {
@@ -126,9 +131,10 @@ impl LogStore for FaultyLog {
         self.log.set_floor(floor);
     }
     fn durable(&self) -> Option<EntryId> {
-        self.log.durable()
+        self.synced.lock().unwrap().or(self.log.durable())
     }
     fn is_full(&self) -> bool {
+        assert!(!self.panics[0].swap(false, Ordering::Relaxed), "on purpose");
         self.left.lock().unwrap().is_some()
     }
     fn fits(&self, _: u64) -> bool {

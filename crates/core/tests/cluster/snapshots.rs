@@ -461,3 +461,29 @@ async fn transfer_from_another_leader_starts_from_the_beginning() {
     assert_eq!(next.member.status().counts.snapshot_resumes, 0);
     assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
 }
+
+/// A follower that lost what it has acknowledged would count as having an outdated directory.
+#[tokio::test(start_paused = true)]
+async fn a_redundant_snapshot_is_acknowledged_only_once_its_entries_are_synced() {
+    let lab = lab::Lab::form((3, 0), 1, |_, it| it.settings = short_log()).await;
+    let (leader, log) = (lab.node(1), &lab.traits[&3].log);
+    let matched = || leader.member.status().members[&node(3)].matched;
+    let synced = matched();
+    *log.synced.lock().unwrap() = synced;
+    log.stall(30 * SECOND);
+    let (one, other) = tokio::join!(leader.push("a"), async {
+        tokio::task::yield_now().await;
+        leader
+            .member
+            .permit(ReadLevel::Strong, ReadBound::default())
+            .await
+    });
+    assert!(one.is_ok() && other.is_ok());
+    leader.member.checkpoint(true).await.unwrap();
+    tokio::time::sleep(20 * SECOND).await;
+    assert!(leader.member.status().counts.snapshot_sent_bytes > 0);
+    assert_eq!(lab.node(3).machine.installs.load(Ordering::Relaxed), 0);
+    assert_eq!(matched(), synced);
+    *log.synced.lock().unwrap() = None;
+    until("the follower acknowledges", || matched() > synced).await;
+}
