@@ -47,6 +47,7 @@ mod member;
 pub mod memory;
 mod names;
 mod outcome;
+mod panic_alarm;
 mod peers;
 mod raft;
 mod read;
@@ -85,6 +86,8 @@ pub use log_store::{Done, LogState, LogStore, StorageError};
 pub use member::{Counts, Leadership, Member, MemberStatus, Parts, Status};
 pub use names::NameError;
 pub use outcome::{ReadBound, ReadError, ReadLevel, WriteError};
+#[doc(hidden)]
+pub use panic_alarm::PanicAlarm;
 pub use peers::{NoPeerService, PeerError, PeerService, describe_entry, describe_frame};
 pub use raft::Role;
 pub use read::ReadPermit;

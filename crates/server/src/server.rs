@@ -229,7 +229,8 @@ async fn serve<E: From<ServerError>>(
     let is_loading = options.seed.is_some() || import.is_some();
     node.initial_data()
         .hold_clients(is_loading || !options.mounts.is_empty());
-    let server = Server::start(node, sockets, &mut options, clients);
+    let alarm = node.panic_alarm().clone();
+    let server = alarm.enter(|| Server::start(node, sockets, &mut options, clients));
     let node = &server.node;
     let mut notify = Box::pin(systemd::report(node.admin(), options.notify_socket.clone()));
     let load = async {

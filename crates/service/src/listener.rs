@@ -5,6 +5,7 @@
 //!
 //! Invariant: after [`Listener::stop`] returns, no connection task is running.
 
+use sqlrep_core::PanicAlarm;
 use sqlrep_disk::descriptors;
 use std::borrow::Cow;
 use std::io::Write;
@@ -93,7 +94,11 @@ impl Listener {
             protocol: P::NAME,
             local_addr,
             stop,
-            task: tokio::spawn(accept_loop(socket, protocol, stop_requested)),
+            task: tokio::spawn(PanicAlarm::current().watch(accept_loop(
+                socket,
+                protocol,
+                stop_requested,
+            ))),
         }
     }
 

@@ -162,7 +162,8 @@ impl TcpTransport {
                 closed: false,
             }),
         });
-        tokio::spawn(listen::run(listener, shared.clone(), sender));
+        let accepting = listen::run(listener, shared.clone(), sender);
+        tokio::spawn(sqlrep_core::PanicAlarm::current().watch(accepting));
         Arc::new(Self {
             shared,
             arrivals: receiver.into(),

@@ -10,6 +10,7 @@ use crate::outbox::{BODY_BYTES_MAX, Outbox};
 use crate::progress::{Progress, set_failure};
 use crate::stdout::Stdout;
 use sqlrep_changes::Cursor;
+use sqlrep_core::PanicAlarm;
 use sqlrep_env::Clock;
 use sqlrep_service::{ChangeFeed, FeedError, FeedStart};
 use std::convert::Infallible;
@@ -78,7 +79,7 @@ impl Delivery {
         Self {
             progress,
             stop,
-            task: tokio::spawn(sender.run(stopped)),
+            task: tokio::spawn(PanicAlarm::current().watch(sender.run(stopped))),
         }
     }
 

@@ -79,10 +79,12 @@ pub(crate) fn run(mut command: Command, input: &str) -> Run {
             read_all(&mut err)
         );
     };
+    let err = read_all(&mut err);
+    crate::exits::assert_no_panic(&err);
     Run {
         code: status.code(),
         out: read_all(&mut out),
-        err: read_all(&mut err),
+        err,
     }
 }
 

@@ -52,6 +52,18 @@ impl Watched {
     }
 }
 
+/// Panics if a process has reported a panic, even one that it has survived. The first version of
+/// the execution rules has a panic that the tests of upgrades can meet.
+pub(crate) fn assert_no_panic(stderr: &str) {
+    for report in stderr.split(" panicked at ").skip(1) {
+        let is_expected = |message: &str| message.contains("so the savepoint is open");
+        assert!(
+            report.lines().nth(1).is_some_and(is_expected),
+            "a process panicked at {report}"
+        );
+    }
+}
+
 /// Panics if a watched node of the current test has exited.
 pub(crate) fn assert_none() {
     // A destructor may wait too, and a second panic would abort all tests.
@@ -72,4 +84,12 @@ fn an_unrelated_wait_fails_with_the_log_of_a_node_that_exits() {
     let mut cluster = crate::cluster::Cluster::new(1);
     cluster.nodes[0].spawn(&["--no-such-flag".to_owned()]);
     crate::waiting::until("the harness intervenes", || None::<()>);
+}
+
+#[test]
+#[should_panic(expected = "a process panicked at src/a.rs")]
+fn a_panic_in_the_log_of_a_node_fails_its_test() {
+    let cluster = crate::cluster::Cluster::new(1);
+    let log = cluster.nodes[0].directory.with_extension("log");
+    std::fs::write(log, "thread 'raft' panicked at src/a.rs:1:2:\nwhy\n").unwrap();
 }

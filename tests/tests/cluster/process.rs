@@ -196,14 +196,12 @@ impl Deref for NodeProcess {
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            // Show the log of a failed test. Errors can't be reported while panicking.
-            let log = std::fs::read(self.log_path()).unwrap_or_default();
-            println!(
-                "log of node {}:\n{}",
-                self.id,
-                String::from_utf8_lossy(&log)
-            );
+        // A node that never ran has no log.
+        let log = std::fs::read(self.log_path()).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        match std::thread::panicking() {
+            true => println!("log of node {}:\n{log}", self.id),
+            false => exits::assert_no_panic(&log),
         }
     }
 }

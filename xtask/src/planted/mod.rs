@@ -243,7 +243,9 @@ impl Sandbox {
             return Ok(TestResult::Passed);
         }
         let failed = stdout.contains("test result: FAILED. 0 passed; 1 failed");
-        let why = failed.then(|| reason(&stdout)).flatten();
+        // A panic in a task of a node ends the process before the harness reports a result.
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let why = reason(if failed { &stdout } else { &stderr });
         why.map(TestResult::Failed)
             .ok_or_else(|| format!("{} neither passed nor failed:\n{stdout}", test.name))
     }

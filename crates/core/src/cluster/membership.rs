@@ -343,7 +343,7 @@ impl<M: StateMachine> Membership<M> {
             }
             let (sender, receiver) = oneshot::channel();
             let (raft, lock, change) = (self.raft.clone(), lock.clone(), change.clone());
-            self.tasks.spawn(async move {
+            self.tasks.spawn_request(async move {
                 // The caller may have stopped waiting.
                 sender.send(raft.change_members(change).await).ok();
                 drop(lock);

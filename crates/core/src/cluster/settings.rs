@@ -25,7 +25,7 @@ impl<M: StateMachine> Membership<M> {
         let (mut sender, receiver) = oneshot::channel();
         // The entry may commit after the caller has stopped waiting. The epoch must end then too,
         // or the leader would go on executing writes under the old settings.
-        self.tasks.spawn(async move {
+        self.tasks.spawn_request(async move {
             let _lock = lock;
             let _pause = writes.writers.pause();
             tokio::select! {

@@ -86,8 +86,8 @@ impl<M: StateMachine> Member<M> {
     }
 
     /// Waits for a fatal failure and returns its cause: a permanent write failure of the log or the
-    /// state machine, or the termination of the Raft task. The process must then exit. This never
-    /// returns for a member that was stopped normally.
+    /// state machine, a panic in a background task, or the termination of the Raft task. The
+    /// process must then exit. This never returns for a member that was stopped normally.
     pub async fn failed(&self) -> MemberError {
         let mut ended = self.inner.state.ended.subscribe();
         let of_state = async {
@@ -100,8 +100,18 @@ impl<M: StateMachine> Member<M> {
         tokio::select! {
             biased;
             error = of_state => error,
+            why = self.panic_alarm().raised() => {
+                MemberError::Stopped { node: self.inner.state.node, why }
+            }
             error = self.raft_failed() => error,
         }
+    }
+
+    /// Returns the alarm with which a long-lived task of the application can fail this member.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn panic_alarm(&self) -> &crate::PanicAlarm {
+        &self.inner.tasks.alarm
     }
 
     async fn raft_failed(&self) -> MemberError {

@@ -33,7 +33,9 @@ use crate::raft::{Raft, RaftShared, Tasks, step_down_channel};
 use crate::read::Reads;
 use crate::state::{KeyLimits, LocalState, Start, StateInputs, apply_worker};
 use crate::write::{Counters, Writers, Writes};
-use crate::{DirectoryId, LogStore, MemberError, NodeId, Settings, StateMachine, Transport};
+use crate::{
+    DirectoryId, LogStore, MemberError, NodeId, PanicAlarm, Settings, StateMachine, Transport,
+};
 use sqlrep_env::Env;
 use std::sync::Arc;
 use tokio::sync::{Mutex, mpsc};
@@ -142,14 +144,20 @@ impl<M: StateMachine> Member<M> {
         let state = LocalState::open(inputs, &start);
         let worker = apply_worker(state.clone(), start);
         let shared = RaftShared::new(state, worker, parts.transport);
-        let raft = Raft::start(shared).await?;
-        Ok(Self::run(&raft, parts.service, genesis))
+        let alarm = PanicAlarm::current();
+        let raft = alarm.watch(Raft::start(shared)).await?;
+        Ok(Self::run(&raft, parts.service, genesis, alarm))
     }
 
     /// Creates the components in dependency order and starts their tasks.
-    fn run(raft: &Raft<M>, service: Arc<dyn PeerService>, genesis: Option<Genesis>) -> Self {
+    fn run(
+        raft: &Raft<M>,
+        service: Arc<dyn PeerService>,
+        genesis: Option<Genesis>,
+        alarm: PanicAlarm,
+    ) -> Self {
         let state = raft.state().clone();
-        let tasks = Tasks::new(state.env.entropy.clone());
+        let tasks = Tasks::new(state.env.entropy.clone(), alarm);
         let (step_down, step_down_requests) = step_down_channel();
         let (checkpoint_requests, received) = mpsc::channel(checkpoints::REQUESTS_MAX);
         let counters = Arc::<Counters>::default();
@@ -198,6 +206,7 @@ impl<M: StateMachine> Member<M> {
             runtime: tokio::runtime::Handle::current(),
         });
         tasks.spawn(serve::accept_all(inner.clone()));
+        tasks.spawn(inner.clone().stop_after_a_panic());
         Self {
             inner,
             scope: databases::Scope::default(),

@@ -57,12 +57,14 @@ pub(super) async fn accept_all<M: StateMachine>(inner: Arc<Inner<M>>) {
             continue;
         }
         let (seed, inner) = (inner.state.env.entropy.next(), inner.clone());
-        links.spawn(scoped(seed, async move {
+        let alarm = inner.tasks.alarm.clone();
+        let served = scoped(seed, async move {
             match lane {
                 Lane::Client => serve(from, link, inner).await,
                 raft => inner.raft.serve(from, raft, link).await,
             }
-        }));
+        });
+        links.spawn(alarm.watch(served));
     }
 }
 

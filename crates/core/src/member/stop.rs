@@ -7,6 +7,7 @@
 
 use crate::member::{Inner, Member};
 use crate::{StateMachine, WriteError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -54,6 +55,13 @@ impl<M: StateMachine> Member<M> {
 }
 
 impl<M: StateMachine> Inner<M> {
+    /// Lets another member take over, even if nobody waits for [`Member::failed`].
+    pub(super) async fn stop_after_a_panic(self: Arc<Self>) {
+        let why = self.tasks.alarm.raised().await;
+        tracing::error!(node = %self.state.node, "stopping Raft, because {why}");
+        self.raft.stop().await;
+    }
+
     /// Aborts the background tasks and a running write, and fails the writes already proposed.
     fn abandon_work(&self) {
         self.tasks.abort_all();

@@ -10,12 +10,15 @@
 
 mod log;
 mod network;
+mod panics;
 mod snapshot;
 mod state;
 mod timer;
 
 pub use log::MemoryLog;
 pub use network::{ChannelTransport, MemoryNetwork};
+#[doc(hidden)]
+pub use panics::exit_at_task_panics;
 pub use snapshot::MemorySnapshot;
 pub use state::MemoryState;
 pub use timer::RuntimeTimer;

@@ -81,7 +81,7 @@ impl Unclaimed {
         if let Ok(PeerResponse::Opaque(response)) = result {
             let service = self.service.clone();
             self.tasks
-                .spawn(async move { service.unclaimed(from, response).await });
+                .spawn_request(async move { service.unclaimed(from, response).await });
         }
     }
 }

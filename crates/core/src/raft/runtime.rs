@@ -1,10 +1,11 @@
-//! Tokio as openraft's runtime, with longer timeouts.
+//! Tokio as openraft's runtime, with longer timeouts, and with tasks whose panics fail the member.
 //!
 //! Openraft abandons a vote request after its minimum election timeout, in which a slow disk can't
 //! store a vote. That limit has no setting of its own, so this runtime extends it. The other calls
 //! that openraft limits in this way keep their times, because `client` enforces them too. Election
 //! timers and leases don't use [`AsyncRuntime::timeout`].
 
+use crate::PanicAlarm;
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use std::time::Duration;
@@ -47,7 +48,7 @@ impl AsyncRuntime for PatientRuntime {
     where
         F: Future<Output: OptionalSend + 'static> + OptionalSend + 'static,
     {
-        TokioRuntime::spawn(task)
+        TokioRuntime::spawn(PanicAlarm::current().watch(task))
     }
 
     fn sleep(time: Duration) -> Self::Sleep {

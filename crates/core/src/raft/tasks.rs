@@ -1,6 +1,8 @@
 //! The background tasks of one member, which have seeded randomness and are aborted together.
 
+use crate::PanicAlarm;
 use crate::raft::scoped;
+use futures_util::FutureExt;
 use sqlrep_env::Entropy;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::JoinSet;
@@ -11,20 +13,31 @@ use tokio::task::JoinSet;
 pub(crate) struct Tasks {
     running: Arc<Mutex<Option<JoinSet<()>>>>,
     entropy: Arc<dyn Entropy>,
+    pub(crate) alarm: PanicAlarm,
 }
 
 impl Tasks {
-    pub(crate) fn new(entropy: Arc<dyn Entropy>) -> Self {
+    pub(crate) fn new(entropy: Arc<dyn Entropy>, alarm: PanicAlarm) -> Self {
         Self {
             running: Arc::new(Mutex::new(Some(JoinSet::new()))),
             entropy,
+            alarm,
         }
     }
 
     /// Spawns `task` with its own random generator. After `abort_all`, the task is dropped without
-    /// running.
+    /// running. If it panics, the member fails.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = Box::pin(scoped(self.entropy.next(), task));
+        self.start(self.alarm.watch(task.boxed()));
+    }
+
+    /// Like [`spawn`](Self::spawn), for the work of one request. A panic fails only that request.
+    pub(crate) fn spawn_request(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.start(task.boxed());
+    }
+
+    fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = scoped(self.entropy.next(), task);
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(running) = running.as_mut() {
             while running.try_join_next().is_some() {}

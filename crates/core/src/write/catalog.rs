@@ -89,7 +89,7 @@ impl<M: StateMachine> Writes<M> {
     ) -> Changed {
         let ((sender, receiver), writes) = (oneshot::channel(), self.clone());
         // The queue must stay paused even if the caller stops waiting.
-        self.tasks.spawn(async move {
+        self.tasks.spawn_request(async move {
             sender
                 .send(writes.propose_change(change, key, deadline).await)
                 .ok();

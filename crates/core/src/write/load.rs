@@ -78,7 +78,7 @@ impl<M: StateMachine> Writes<M> {
         let (sender, receiver) = oneshot::channel();
         let writes = self.clone();
         // Run in a separate task, which continues if the caller is cancelled.
-        self.tasks.spawn(async move {
+        self.tasks.spawn_request(async move {
             sender.send(writes.replace(binding, load, parts).await).ok();
         });
         receiver.await.unwrap_or(Err(WriteError::Stopped))

@@ -25,6 +25,7 @@ mod membership;
 mod moved;
 mod outdated;
 mod pacing;
+mod panics;
 mod peer_calls;
 mod priority;
 mod proof;
@@ -132,6 +133,8 @@ impl Cluster {
 
     /// Starts `size` members without a cluster.
     pub(crate) async fn unformed(size: u64, style: Style, settings: Settings, seed: u64) -> Self {
+        // `outdated` provokes this debug assertion of openraft.
+        sqlrep_core::memory::exit_at_task_panics(&["follower log reversion"]);
         let mut cluster = Self {
             network: MemoryNetwork::default(),
             settings,

@@ -173,8 +173,10 @@ impl ScenarioContext<'_> {
     async fn start_on_disk(&mut self, id: u64, disk: u64, machine: List, log: MemoryLog) {
         let mut parts = self.cluster.parts(id, Arc::new(machine), log.clone());
         parts.directory = DirectoryId(disk);
+        let mut peer = Cluster::peer(id);
+        peer.directory = parts.directory;
         parts.transport = Arc::new(RecordingTransport {
-            transport: self.cluster.network.plug(node(id)),
+            transport: self.cluster.network.plug_at(node(id), &peer),
             from: node(id),
             messages: self.messages.clone(),
         });

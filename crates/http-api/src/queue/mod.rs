@@ -102,7 +102,8 @@ impl Queue {
         let binding = database.admin.binding();
         let key = (binding.id, binding.since);
         let mut state = self.state.lock();
-        match state.lanes.get(&key) {
+        // A lane that a request has made panic is replaced.
+        match state.lanes.get(&key).filter(|lane| !lane.is_closed()) {
             Some(sender) => return Ok(sender.clone()),
             None if state.is_closed => return Err(WriteError::Stopped),
             None if state.lanes.len() >= LANES_MAX => {

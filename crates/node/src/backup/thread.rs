@@ -44,10 +44,11 @@ impl BackupThread {
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         if manager.backup.store.is_inline() {
-            tokio::spawn(async move {
+            let alarm = manager.member.panic_alarm().clone();
+            tokio::spawn(alarm.watch(async move {
                 // The receiver is gone if the node was dropped.
                 end.send(manager.run_until(stopped).await).ok();
-            });
+            }));
             return Self { stop, ended };
         }
         let worker = Actor::start(&*manager.env.executor.clone(), "backup", 1, ());
@@ -105,19 +106,19 @@ impl BackupManager {
 
     /// Starts the tasks that run regardless of the node's role.
     fn spawn_tasks(&self) -> JoinSet<()> {
-        let mut tasks = JoinSet::new();
-        tasks.spawn(follow(
+        let (mut tasks, alarm) = (JoinSet::new(), self.member.panic_alarm());
+        tasks.spawn(alarm.watch(follow(
             self.member.clone(),
             self.tracker.clone(),
             self.shared.clone(),
             self.env.clock.clone(),
-        ));
+        )));
         if !self.takeover.is_empty() {
-            tasks.spawn(authority::publish_takeover(
+            tasks.spawn(alarm.watch(authority::publish_takeover(
                 self.member.clone(),
                 self.backup.store.clone(),
                 self.takeover.clone(),
-            ));
+            )));
         }
         tasks
     }

@@ -16,13 +16,14 @@ const RECLAIM_TIME: Duration = Duration::from_millis(300);
 /// Starts to allow reclaims, until the node stops.
 pub(super) fn allow(member: Member, mut stopping: watch::Receiver<bool>) {
     member.allow_reclaims(RECLAIM_TIME);
-    tokio::spawn(async move {
+    let alarm = member.panic_alarm().clone();
+    tokio::spawn(alarm.watch(async move {
         tokio::select! {
             biased;
             () = stopped(&mut stopping) => {}
             () = survey_each_term(&member) => {}
         }
-    });
+    }));
 }
 
 async fn survey_each_term(member: &Member) {

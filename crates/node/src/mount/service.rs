@@ -57,6 +57,7 @@ impl PageService {
         let node_stop = node_stop.upgrade().filter(|stop| !*stop.borrow());
         let node_stop = node_stop.ok_or_else(|| NodeError::refused("the node is stopping"))?;
         let member = &mounts.peers.member;
+        let alarm = member.panic_alarm();
         let (in_use, unused) = oneshot::channel();
         let stop = match member.binding().id {
             DatabaseId::DEFAULT => node_stop.clone(),
@@ -81,7 +82,7 @@ impl PageService {
                         .map_or(Duration::ZERO, |node| node.raise_frontier(entry))
                 });
             }
-            tokio::spawn(boards::maintain(member, boards, board, stopping));
+            tokio::spawn(alarm.watch(boards::maintain(member, boards, board, stopping)));
         }
         if let Some(memory) = &options.cache {
             mounts.reader.share_pages(memory.clone());
@@ -90,7 +91,7 @@ impl PageService {
             reclaims::allow(member.clone(), node_stop.subscribe());
         }
         if options.chains && mounts.node.mark_chained() {
-            tokio::spawn(survey_releases(mounts.peers.clone(), node_stop.subscribe()));
+            tokio::spawn(alarm.watch(survey_releases(mounts.peers.clone(), node_stop.subscribe())));
         }
         Ok(Self(Arc::new(Mount {
             mounts,
@@ -175,7 +176,8 @@ fn stop_with_database(
 ) -> Arc<watch::Sender<bool>> {
     let stop = PagesStop::new();
     let signal = stop.0.clone();
-    tokio::spawn(async move {
+    let alarm = member.panic_alarm().clone();
+    tokio::spawn(alarm.watch(async move {
         let (mut catalog, mut dropped) = (member.catalog(), node.clone());
         let drained = async {
             let unbound = async { while member.is_bound() && catalog.changed().await.is_ok() {} };
@@ -192,7 +194,7 @@ fn stop_with_database(
             () = drained => {}
             _ = unused => {}
         }
-    });
+    }));
     signal
 }
 

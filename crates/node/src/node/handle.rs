@@ -188,7 +188,15 @@ impl Node {
         self.service.database.storage.reader()
     }
 
-    /// Waits for a fatal failure, after which the process must exit.
+    /// Returns the alarm with which a long-lived task of a server can fail this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn panic_alarm(&self) -> &sqlrep_core::PanicAlarm {
+        self.service.peers.member.panic_alarm()
+    }
+
+    /// Waits for a fatal failure, after which the process must exit. A panic in a background task
+    /// is a [`Failure::Raft`].
     pub async fn failed(&self) -> Failure {
         let [log, settings] = self.failed.clone();
         tokio::select! {

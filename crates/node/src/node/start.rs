@@ -15,7 +15,7 @@ use crate::service::{NodeService, PeerHandler};
 use crate::{JoinState, Net, NodeError, NodeOptions, extensions, initial_data, mirror, rendezvous};
 use futures_util::future::BoxFuture;
 use sqlrep_core::{
-    BootstrapPlan, Genesis, LogStore, MemberError, Parts, Peer, PeerService, Transport,
+    BootstrapPlan, Genesis, LogStore, MemberError, PanicAlarm, Parts, Peer, PeerService, Transport,
 };
 use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
@@ -52,10 +52,13 @@ fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
         options.check()?;
         let prepared = peers::prepare(&mut options).await;
         let has_peers_file = prepared.map_err(|error| explain_denial(&options, error))?;
-        let mut node = Box::pin(start_node(options)).await?;
+        // The transport and the member adopt this alarm.
+        let alarm = PanicAlarm::default();
+        let mut node = alarm.watch(Box::pin(start_node(options))).await?;
         if has_peers_file {
             let (disk, state) = (node.disk.clone(), node.join_state.clone());
-            node.tasks.spawn(peers::retire_once_entered(disk, state));
+            node.tasks
+                .spawn(alarm.watch(peers::retire_once_entered(disk, state)));
         }
         Ok(node)
     })
@@ -156,6 +159,8 @@ fn run(
     } = opened;
     let (peers, extras) = (&service.peers, &service.extras);
     let (member, mut tasks) = (peers.member.clone(), JoinSet::new());
+    let alarm = member.panic_alarm().clone();
+    let mut spawn = |task: BoxFuture<'static, ()>| drop(tasks.spawn(alarm.watch(task)));
     let settings = identity.settings.clone();
     let awaits_calls = plan.join.is_empty() && log.state().last.is_none();
     let called = network.tcp.clone().filter(|_| awaits_calls);
@@ -173,24 +178,27 @@ fn run(
         has_two_voters: false,
         failed: settings_failure,
     };
-    tasks.spawn(setting_options.apply(service.settings.clone(), watcher.identity_writer.clone()));
-    tasks.spawn(watcher.run());
-    tasks.spawn(service.users.clone().watch_start());
-    tasks.spawn(service.secrets.clone().compare(peers.clone()));
-    tasks.spawn(service.roles.clone().run());
-    tasks.spawn(service.tenants.clone().close_unbound());
-    tasks.spawn(service.tenants.clone().purge_expired());
-    tasks.spawn(extras.feed.clone().run());
-    tasks.spawn(extensions::follow(
+    spawn(Box::pin(setting_options.apply(
+        service.settings.clone(),
+        watcher.identity_writer.clone(),
+    )));
+    spawn(Box::pin(watcher.run()));
+    spawn(Box::pin(service.users.clone().watch_start()));
+    spawn(Box::pin(service.secrets.clone().compare(peers.clone())));
+    spawn(Box::pin(service.roles.clone().run()));
+    spawn(Box::pin(service.tenants.clone().close_unbound()));
+    spawn(Box::pin(service.tenants.clone().purge_expired()));
+    spawn(Box::pin(extras.feed.clone().run()));
+    spawn(Box::pin(extensions::follow(
         peers.clone(),
         service.info.extensions.clone(),
-    ));
-    tasks.spawn(initial_data::watch(extras.initial_data.clone()));
+    )));
+    spawn(Box::pin(initial_data::watch(extras.initial_data.clone())));
     for ((name, path), status) in options.mirrors().zip(&extras.mirrors) {
         let (tenants, name) = (service.tenants.clone(), name.to_owned());
         let find = move || tenants.clone().mirrored(name.clone());
         let (path, status, executor) = (path.clone(), status.clone(), env.executor.clone());
-        tasks.spawn(mirror::follow(find, path, status, executor));
+        spawn(Box::pin(mirror::follow(find, path, status, executor)));
     }
     let backup = (options.backup.clone())
         .zip(extras.backups.continuous.clone())
@@ -209,7 +217,9 @@ fn run(
             })
         });
     let (sender, join_state) = watch::channel(JoinState::Waiting);
-    tasks.spawn(join_cluster(member, plan, settings, called, sender));
+    spawn(Box::pin(join_cluster(
+        member, plan, settings, called, sender,
+    )));
     Node {
         service,
         machine,

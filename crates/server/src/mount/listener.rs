@@ -193,10 +193,10 @@ impl Mounts {
                     .map(|name| (node.admin(), name));
                 file_service(follower, creator, Usage::of(files.marker_path()), cache)
             };
-            self.tasks.spawn(async move {
+            self.tasks.spawn(node.panic_alarm().watch(async move {
                 reject_until_admitted(&listener, obstacle).await;
                 tokio::join!(background, accept(listener, sockets, serve));
-            });
+            }));
         }
         Ok(())
     }
