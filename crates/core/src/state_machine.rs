@@ -536,6 +536,12 @@ pub trait StateMachine: Send + Sync + 'static {
         true
     }
 
+    /// Returns a request that changes no data, if a snapshot needs one to include the last entry.
+    #[doc(hidden)]
+    fn settling_request(&self) -> Option<Self::Request> {
+        None
+    }
+
     /// Makes the entry that is finished next, which has no command, leave this machine settled. It
     /// discards the parts of an incomplete set.
     #[doc(hidden)]

@@ -212,6 +212,12 @@ macro_rules! state_machine {
                 fn is_settled(&self) -> bool {
                     Mode::replica(self).store().committed().anchor
                 }
+                fn settling_request(&self) -> Option<Request> {
+                    // A write could invalidate a load. A mode that executes ahead has only pages to
+                    // replay, which give the same result on every node.
+                    let is_useful = !Mode::executes_ahead(self) && !Mode::replica(self).is_staged();
+                    (is_useful && !self.is_settled()).then(Request::reset_point)
+                }
                 fn cut(&self) {
                     Mode::cut(self);
                 }

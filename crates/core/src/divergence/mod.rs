@@ -19,6 +19,7 @@ use crate::StateMachine;
 use crate::peers::Peers;
 use crate::raft::{Raft, Tasks};
 use crate::state::LocalState;
+use crate::write::Writes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
@@ -28,6 +29,7 @@ pub(crate) struct Integrity<M: StateMachine> {
     raft: Raft<M>,
     state: Arc<LocalState<M>>,
     peers: Arc<Peers<M>>,
+    writes: Arc<Writes<M>>,
     tasks: Tasks,
     /// Number of divergence checks that this node has run.
     checks: AtomicU64,
@@ -36,11 +38,17 @@ pub(crate) struct Integrity<M: StateMachine> {
 }
 
 impl<M: StateMachine> Integrity<M> {
-    pub(crate) fn start(raft: &Raft<M>, peers: &Arc<Peers<M>>, tasks: &Tasks) -> Arc<Self> {
+    pub(crate) fn start(
+        raft: &Raft<M>,
+        peers: &Arc<Peers<M>>,
+        writes: &Arc<Writes<M>>,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
         let integrity = Arc::new(Self {
             raft: raft.clone(),
             state: raft.state().clone(),
             peers: peers.clone(),
+            writes: writes.clone(),
             tasks: tasks.clone(),
             checks: AtomicU64::new(0),
             sending: Arc::new(Semaphore::new(1)),

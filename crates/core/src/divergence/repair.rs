@@ -13,7 +13,7 @@
 use crate::divergence::Integrity;
 use crate::peers::{PeerRequest, PeerResponse};
 use crate::raft::send_repair;
-use crate::{NodeId, Peer, StateMachine};
+use crate::{Binding, Cancellation, NodeId, Peer, Route, StateMachine};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,6 +27,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time for which a leader waits for its own divergence check to finish before it sends a
 /// repair. Without the wait, every request might coincide with a new check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Maximum time for which a repair waits for the writer. An older state cures most faults too.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for an accepted repair to start.
 const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -146,11 +149,27 @@ impl<M: StateMachine> Integrity<M> {
         let integrity = self.clone();
         self.tasks.spawn(async move {
             let _permit = permit;
+            integrity.settle().await;
             if let Err(error) = integrity.stream_repair(to, &peer).await {
                 tracing::warn!(%to, %error, "failed to send a repair");
             }
         });
         Ok(())
+    }
+
+    /// Lets the repair include the entries so far. The node would otherwise execute the last ones
+    /// again, and one of them may be why it has diverged. Cuts do the same for named databases.
+    async fn settle(&self) {
+        let Some(request) = self.state.machine.settling_request() else {
+            return;
+        };
+        let (request, cancellation) = ((Binding::default(), request), Cancellation::default());
+        let written = self
+            .writes
+            .write(request, None, Route::Here, SETTLE_TIMEOUT, cancellation);
+        if let Err(error) = written.await {
+            tracing::debug!(%error, "sending a repair without the last entries");
+        }
     }
 
     async fn stream_repair(

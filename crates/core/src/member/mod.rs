@@ -176,7 +176,7 @@ impl<M: StateMachine> Member<M> {
             tasks.spawn(writes.clone().run_cuts());
         }
         tasks.spawn(writes.clone().run_load_watchdog());
-        let integrity = Integrity::start(raft, &peers, &tasks);
+        let integrity = Integrity::start(raft, &peers, &writes, &tasks);
         let membership = Membership::start(
             raft,
             &peers,

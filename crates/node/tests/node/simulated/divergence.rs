@@ -293,10 +293,37 @@ fn quarantine_persists_across_a_restart() {
     });
 }
 
+/// An entry that the node executed again could make it diverge again, until the next write.
+fn a_repair_includes_the_last_write() {
+    simulated(async || {
+        let mut world = World::new(9);
+        world.populate(ROWS).await;
+        alter_database(&world.disks[2]);
+        let mut nodes = Vec::new();
+        for at in 0..2 {
+            nodes.push(world.start_one(at).await.unwrap());
+        }
+        // Only the first of these is a reset point.
+        for id in ROWS + 1..ROWS + 5 {
+            write(&nodes[0], format!("INSERT INTO t VALUES ({id}, '')")).await;
+        }
+        let written = nodes
+            .iter()
+            .map(|it| it.status().log.applied)
+            .max()
+            .unwrap();
+        nodes.push(world.start_one(2).await.unwrap());
+        wait_until_repaired(&nodes, 2).await;
+        assert!(nodes[2].status().log.durable >= written);
+        assert_rows_intact(&nodes, ROWS + 4).await;
+    });
+}
+
 test_in_both_modes!(
     diverged_node_is_detected_and_repaired,
     repair_transfers_only_the_pages_that_differ,
     node_with_a_corrupt_page_is_repaired,
     node_with_a_corrupt_first_page_starts_and_is_repaired,
     quarantine_persists_across_a_restart,
+    a_repair_includes_the_last_write,
 );
