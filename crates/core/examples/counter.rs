@@ -80,8 +80,11 @@ impl StateMachine for Counter {
     }
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<u64>, MachineError> {
         let (mut value, mut replies) = (self.0.state(), Vec::new());
-        for request in command.body.chunks(8) {
-            value = value.wrapping_add(number(request)?);
+        for (at, request) in command.body.chunks(8).enumerate() {
+            // A retry has been counted already. Its client gets the reply of the first attempt.
+            if command.skip.get(at) != Some(&true) {
+                value = value.wrapping_add(number(request)?);
+            }
             replies.push(value);
         }
         self.0.prepare(value);
@@ -155,9 +158,46 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use sqlrep_core::{DirectoryId, IdempotencyKey};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_retry_counts_once_under_a_leader_that_began_with_a_snapshot() {
+        let (network, wait) = (MemoryNetwork::default(), Duration::from_secs(20));
+        let start = async |number| {
+            let node = NodeId::new(number).unwrap();
+            let mut parts = network.parts(node, Arc::new(Counter::default()));
+            parts.settings.log_retention_entries = 1;
+            let mut peer = MemoryNetwork::peer(node);
+            peer.directory = DirectoryId(number);
+            (Member::start(parts).await.unwrap(), node, peer)
+        };
+        let add_once = async |member: &Member<Counter>| {
+            let key = IdempotencyKey::new("once").ok();
+            member
+                .write_keyed(1, key, Route::Forward, wait)
+                .await
+                .unwrap()
+        };
+        let (first, node, peer) = start(1).await;
+        first.bootstrap([(node, peer)].into()).await.unwrap();
+        // Both requests are in one entry, where the second must be skipped.
+        tokio::join!(add_once(&first), add_once(&first));
+        assert_eq!(first.write(0, Route::Here, wait).await.unwrap().reply, 1);
+        first.checkpoint(true).await.unwrap();
+        tokio::time::sleep(wait).await;
+
+        let (second, node, peer) = start(2).await;
+        first.join(node, peer, true, wait).await.unwrap();
+        assert!(first.status().counts.snapshot_sent_bytes > 0);
+        first.transfer(Some(node), wait).await.unwrap();
+        assert!(add_once(&second).await.replayed);
+        assert_eq!(second.write(0, Route::Here, wait).await.unwrap().reply, 1);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn three_members_count_to_three() {
-        let counted = Box::pin(super::count()).await;
+        let counted = Box::pin(count()).await;
         assert!(matches!(counted, Ok(3)), "{counted:?}");
     }
 }

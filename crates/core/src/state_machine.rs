@@ -633,6 +633,13 @@ pub trait SnapshotSink: Send + Sync + 'static {
         None
     }
 
+    /// Returns the first offer on a link if there is no other. It can't describe data, because it
+    /// is also sent when no data may be reused.
+    #[doc(hidden)]
+    fn greeting(&self) -> Bytes {
+        Bytes::new()
+    }
+
     /// Takes over the data of an abandoned transfer, so that it can be offered.
     fn inherit(&mut self, abandoned: Self)
     where

@@ -244,8 +244,8 @@ async fn collect<M: StateMachine>(
 ) -> Result<(), TransferError> {
     let begin = SnapshotProgress::From(staged.chunks);
     unless_superseded(lease, send_progress(&mut *link.sender, begin)).await?;
-    let offer = with_keepalives(&mut *link.sender, staged.bytes, staged.offer()).await?;
-    let offer = SnapshotProgress::Offer(offer.unwrap_or_default());
+    let offer = with_keepalives(&mut *link.sender, staged.bytes, staged.first_offer()).await?;
+    let offer = SnapshotProgress::Offer(offer);
     unless_superseded(lease, send_progress(&mut *link.sender, offer)).await?;
     let mut frames = frames(&mut *link.receiver, shared);
     loop {
@@ -292,12 +292,15 @@ impl<S: SnapshotSink> Staged<S> {
         Ok(offer)
     }
 
-    /// Returns the next offer of existing data, if there is one.
-    async fn offer(&self) -> Result<Option<Bytes>, TransferError> {
-        if !self.offers {
-            return Ok(None);
-        }
-        Ok(self.sink.call(|sink| sink_mut(sink).offer()).await?)
+    /// Returns the offer with which every link begins.
+    async fn first_offer(&self) -> Result<Bytes, TransferError> {
+        let offers = self.offers;
+        let offer = self.sink.call(move |sink| {
+            let sink = sink_mut(sink);
+            let offer = offers.then(|| sink.offer()).flatten();
+            offer.unwrap_or_else(|| sink.greeting())
+        });
+        Ok(offer.await?)
     }
 }
 
