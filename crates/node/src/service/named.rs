@@ -6,6 +6,7 @@
 use super::database::DatabaseService;
 use super::rewind::Rewind;
 use super::tenants::Tenants;
+use crate::activity::QueuedWrite;
 use crate::files::find_missing_parts;
 use crate::peer::{SessionCall, unopened};
 use crate::session::SessionRouter;
@@ -165,7 +166,7 @@ impl Named {
         self.tenants
             .default
             .router
-            .for_sessions_of(self.binding().id)
+            .for_sessions_of(self.binding().id, &self.name)
     }
 
     /// Returns the components for a COMMIT that may be a retry, so that a failure decides nothing.
@@ -274,7 +275,7 @@ impl Database for Named {
     fn list_queued(&self, request: &Request) -> Option<Listing> {
         // The write is about to be acknowledged, for the database that has the name now.
         self.target.lock().is_fixed = true;
-        self.tenants.default.list_queued(request)
+        Some(QueuedWrite::new(&self.router().tracker, request))
     }
 
     async fn execute_listed(

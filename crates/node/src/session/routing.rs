@@ -95,9 +95,11 @@ impl SessionRouter {
     }
 
     /// Like [`for_database`](Self::for_database), for the calls that look up no COMMIT.
-    pub(crate) fn for_sessions_of(&self, database: DatabaseId) -> Self {
+    pub(crate) fn for_sessions_of(&self, database: DatabaseId, name: &str) -> Self {
+        let name = (database != DatabaseId::DEFAULT).then(|| name.to_owned());
         Self {
             database,
+            tracker: self.tracker.for_database(name),
             ..self.clone()
         }
     }

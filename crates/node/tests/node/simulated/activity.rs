@@ -222,6 +222,34 @@ fn statistics_of_all_nodes_are_summed_by_statement() {
     });
 }
 
+fn transactions_and_queued_writes_name_their_database() {
+    simulated(async || {
+        let nodes = super::databases::start(&mut World::new(4), &["default", "acme"]).await;
+        let admin = nodes[0].admin();
+        let statistics = async || admin.monitor().unwrap().statistics(None, true).await.items;
+        for (name, expected) in [("acme", Some("acme")), ("default", None)] {
+            statistics().await;
+            let database = nodes[0].catalog().open(name).await.unwrap();
+            let session = database
+                .open(SessionOptions::new(Begin::Immediate))
+                .await
+                .unwrap();
+            database
+                .run(session, request_of(&["DELETE FROM t"]))
+                .await
+                .unwrap();
+            database.commit(session).await.unwrap();
+            let queued = request_of(&["UPDATE t SET x = 1"]);
+            let listed = vec![database.list_queued(&queued)];
+            let writes = vec![(queued, IdempotencyKey::new(name).unwrap())];
+            assert!(database.execute_listed(writes, listed).await[0].is_ok());
+            let all = statistics().await;
+            let named = Vec::from_iter(all.iter().map(|(_, it)| it.database.as_deref()));
+            assert_eq!(named, [expected; 2]);
+        }
+    });
+}
+
 test_in_both_modes!(
     transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node,
     waiting_write_of_a_batch_is_canceled_and_the_others_run,
@@ -229,4 +257,5 @@ test_in_both_modes!(
     scheduled_vacuum_is_listed_and_canceled,
     proposed_write_is_too_late_to_cancel_and_a_silent_member_is_named,
     statistics_of_all_nodes_are_summed_by_statement,
+    transactions_and_queued_writes_name_their_database,
 );
