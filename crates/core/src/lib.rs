@@ -29,6 +29,8 @@
 //! Request execution, networking, files and client protocols are outside the scope of this crate.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod access_check;
 mod cancellation;
 mod cluster;
 mod codec;

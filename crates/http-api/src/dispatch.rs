@@ -5,6 +5,7 @@
 
 use crate::access::auth::Login;
 use crate::access::client_limits::ConnectionPermit;
+use crate::access::revocation::Revocation;
 use crate::options::{API_VERSION, RELEASE};
 use crate::request::Call;
 use crate::request::params::Params;
@@ -21,6 +22,7 @@ use hyper::header::{
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_service::monitor::Caller;
+use std::pin::pin;
 use std::sync::OnceLock;
 
 const VERSION: HeaderName = HeaderName::from_static("x-rqlite-version");
@@ -62,7 +64,13 @@ impl Router {
                         headers: &head.headers,
                         params,
                     };
-                    match self.dispatch(&mut call, body, permit).await {
+                    let revocation = self.authorizer.revocation();
+                    let result = {
+                        let work =
+                            pin!(self.dispatch(&mut call, body, permit, revocation.as_deref()));
+                        Revocation::guard(revocation.as_ref(), work).await
+                    };
+                    match result.flatten() {
                         Ok(response) => response,
                         Err(error) if hrana::is_for_driver(&call) => hrana::reject(&error),
                         Err(error) => error_response(&error, call.pretty()),
@@ -79,6 +87,7 @@ impl Router {
         call: &mut Call<'_>,
         body: B,
         permit: &ConnectionPermit,
+        revocation: Option<&Revocation>,
     ) -> Result<Response, ApiError>
     where
         B: Body<Data = Bytes> + Send + 'static,
@@ -99,6 +108,9 @@ impl Router {
                     .wait_for_users(Login::from_admin_call(call), needs),
             )
             .await?;
+        }
+        if let Some(revocation) = revocation {
+            revocation.set_user(|| Login::from_admin_call(call).credentials());
         }
         if route.concerns_database() {
             call.database = self.select(&selector, Login::from_call(call)).await?;

@@ -59,10 +59,18 @@ impl Users {
         }
     }
 
-    /// Returns whether the file has this user with this password.
+    /// Returns whether the file has this user with this password. Unlike a login, this hashes no
+    /// decoy for another name, so it must not be what rejects a client.
     pub async fn is_in_file(&self, credentials: &Credentials) -> bool {
         let Credentials { user, password } = credentials;
-        self.checker.verify(&self.table.get(), user, password).await
+        let file = self.table.get();
+        file.user(user).is_some() && self.checker.verify(&file, user, password).await
+    }
+
+    /// Returns whether the file lists this name, which overrides a replicated user.
+    #[must_use]
+    pub fn file_has_name(&self, name: &str) -> bool {
+        self.table.get().user(name).is_some()
     }
 
     /// Returns whether the client has the permission `manage-users`.

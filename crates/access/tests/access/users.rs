@@ -151,3 +151,21 @@ async fn cached_authorization_does_not_apply_to_other_requests() {
     tokio::time::advance(Duration::from_secs(1)).await;
     assert!(!is_allowed("ann:pw", query).await);
 }
+
+/// A starting node asks this for each request of a replicated user.
+#[tokio::test]
+async fn a_name_that_the_file_lacks_costs_no_hash() {
+    let (env, file) = (Env::real(), tempfile::NamedTempFile::new().unwrap());
+    let hash = hash_password("secret", &*env.entropy);
+    let text = format!(r#"[{{"username":"ann","password":"{hash}","perms":["all"]}}]"#);
+    std::fs::write(&file, text).unwrap();
+    let users = Users::read(file.path(), &*env.entropy).unwrap();
+    assert!(users.is_in_file(&credentials("ann:secret").unwrap()).await);
+    assert!(!users.is_in_file(&credentials("ann:wrong").unwrap()).await);
+    let other = credentials("bob:secret").unwrap();
+    tokio::select! {
+        biased;
+        is_in_file = users.is_in_file(&other) => assert!(!is_in_file),
+        () = std::future::ready(()) => panic!("the check waits for a hash"),
+    }
+}

@@ -12,7 +12,7 @@
 use crate::cluster::Membership;
 use crate::deadline::after;
 use crate::peers::{ChangeError, ChangeRequest, HOPS_MAX, PeerRequest, PeerResponse};
-use crate::{MemberError, NodeId, StateMachine};
+use crate::{MemberError, NodeId, StateMachine, access_check};
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -29,6 +29,9 @@ impl<M: StateMachine> Membership<M> {
     ) -> Result<(), MemberError> {
         let since = Instant::now();
         let deadline = after(since, wait_max);
+        if !self.raft.admits_attempt(deadline).await {
+            return Err(ChangeError::NotLeader { leader: None }.error());
+        }
         loop {
             let error = match self.change_once(change.clone(), deadline, HOPS_MAX).await {
                 Ok(()) => return Ok(()),
@@ -39,7 +42,8 @@ impl<M: StateMachine> Membership<M> {
                 ChangeError::Timeout { .. } => change.is_idempotent(),
                 ChangeError::Refused { .. } => false,
             };
-            if !again || Instant::now() + POLL_INTERVAL >= deadline {
+            let left = deadline - Instant::now();
+            if !again || left <= POLL_INTERVAL || !access_check::passes(left).await {
                 return Err(match error {
                     // Report the total time of all attempts.
                     ChangeError::Timeout { .. } => ChangeError::Timeout {

@@ -75,14 +75,14 @@ impl<M: StateMachine> Member<M> {
     /// Returns [`WriteError::NotLeader`] if there is no leader within `wait_max`.
     pub async fn leader(&self, wait_max: Duration) -> Result<NodeId, WriteError> {
         let deadline = after(Instant::now(), wait_max);
-        loop {
+        let mut may_continue = self.inner.raft.admits_attempt(deadline).await;
+        while may_continue {
             if let Some(leader) = self.inner.raft.recent_leader() {
                 return Ok(leader);
             }
-            if !self.inner.raft.poll_leader(deadline).await {
-                return Err(self.inner.writes.not_leader());
-            }
+            may_continue = self.inner.raft.poll_leader(deadline).await;
         }
+        Err(self.inner.writes.not_leader())
     }
 
     /// Waits for a fatal failure and returns its cause: a permanent write failure of the log or the

@@ -171,6 +171,10 @@ impl<M: StateMachine> Peers<M> {
         request: (DatabaseId, PeerRequest),
         deadline: Instant,
     ) -> Result<PeerResponse, PeerError> {
+        if !self.raft.admits_attempt(deadline).await {
+            let (node, cause) = (leader, "it hasn't confirmed the client's access".to_owned());
+            return Err(PeerError::Unreachable { node, cause });
+        }
         let deposed = self.raft.wait_for_other_leader(leader);
         self.call_until(leader, request, deadline, deposed).await
     }

@@ -8,7 +8,7 @@
 //! Invariant 1: the result of [`Raft::view`] changes only when `server_metrics` changes or closes.
 
 use crate::raft::{Raft, TypeConfig, node_id, vote_out};
-use crate::{EntryId, LogIndex, NodeId, StateMachine, Term, Vote};
+use crate::{EntryId, LogIndex, NodeId, StateMachine, Term, Vote, access_check};
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::type_config::alias::WatchReceiverOf;
@@ -158,7 +158,8 @@ impl<M: StateMachine> Raft<M> {
         while self.remote_leader().is_none() && changes.next().await {}
     }
 
-    /// Waits briefly for a leadership change. Returns `false` once the deadline has passed.
+    /// Waits briefly for a leadership change. Returns `false` once the deadline has passed, or if
+    /// the request has lost its access meanwhile.
     pub(crate) async fn poll_leader(&self, deadline: Instant) -> bool {
         let mut changes = self.changes();
         let (least, most) = POLL_INTERVAL;
@@ -167,7 +168,17 @@ impl<M: StateMachine> Raft<M> {
         // or a closed channel.
         let changed = tokio::time::timeout(most - least, changes.next()).await;
         drop(changed);
-        Instant::now() < deadline
+        Instant::now() < deadline && access_check::passes(deadline - Instant::now()).await
+    }
+
+    /// Returns whether a request may make an attempt. Without a recent leader, even its first
+    /// attempt can outlast a partition.
+    pub(crate) async fn admits_attempt(&self, deadline: Instant) -> bool {
+        if access_check::current().is_none() {
+            return true;
+        }
+        let (term, has_leader) = (self.view().term, self.recent_leader().is_some());
+        access_check::passes_in(term, has_leader, deadline - Instant::now()).await
     }
 
     /// Returns the upper bound of the randomized election timeout.

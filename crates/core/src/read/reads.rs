@@ -281,7 +281,10 @@ impl<M: StateMachine> Reads<M> {
     /// Returns an index that the leader confirmed after this call. Waits for a leader if there is
     /// none.
     async fn confirmed_index(&self, index: &Index) -> Result<EntryId, ReadError> {
-        loop {
+        // The caller's deadline bounds these waits.
+        let never = after(Instant::now(), Duration::MAX);
+        let mut has_access = self.raft.admits_attempt(never).await;
+        while has_access {
             let found = match self.raft.leader_term() {
                 Some(_) => index.local.join().await,
                 None => index.remote.join().await,
@@ -291,9 +294,9 @@ impl<M: StateMachine> Reads<M> {
                 Err(ReadError::NotLeader { .. } | ReadError::Timeout { .. }) => {}
                 found => return found,
             }
-            // The caller's deadline bounds this loop.
-            self.raft.poll_leader(Instant::now()).await;
+            has_access = self.raft.poll_leader(never).await;
         }
+        Err(ReadError::NotLeader { leader: None })
     }
 
     /// Checks the freshness bound of a read that does not contact the leader.

@@ -125,6 +125,9 @@ impl<M: StateMachine> Writes<M> {
         since: Instant,
         deadline: Instant,
     ) -> Result<Written<M::Reply>, WriteError> {
+        if route == Route::Forward && !self.raft.admits_attempt(deadline).await {
+            return Err(attempts.outcome(self.not_leader()));
+        }
         loop {
             let error = match self.attempt(&mut attempts, route, since, deadline).await {
                 Ok(written) => return Ok(attempts.written(written)),

@@ -9,6 +9,7 @@
 //! forwarded it.
 
 use super::cluster_users::ClusterUsers;
+use super::revocation::Revocation;
 use crate::request::Call;
 use crate::response::ApiError;
 use hyper::header::{AUTHORIZATION, HeaderValue};
@@ -126,6 +127,14 @@ impl Authorizer {
             true => Ok(()),
             false => replicated.wait(users, credentials).await,
         }
+    }
+
+    /// Returns the watch for a new request, if its user can be a replicated one.
+    pub(crate) fn revocation(&self) -> Option<Arc<Revocation>> {
+        Some(Revocation::new(
+            self.users.clone()?,
+            self.replicated.as_ref()?.0.clone(),
+        ))
     }
 
     /// Checks that a client may manage the replicated users, and returns all users.

@@ -4,4 +4,5 @@ pub(crate) mod auth;
 pub(crate) mod browser;
 pub(crate) mod client_limits;
 mod cluster_users;
+pub(crate) mod revocation;
 pub(crate) mod stream_limits;

@@ -62,6 +62,9 @@ pub(crate) enum ApiError {
     /// An rqlite endpoint that sqlrep doesn't implement.
     #[error("{0} is not available in this release of sqlrep")]
     NotImplemented(&'static str),
+    /// The user lost its access during the request.
+    #[error("the outcome is unknown: the user was removed or changed during the request")]
+    Revoked,
     /// Authentication failed or a permission is missing. The response doesn't reveal which.
     #[error("")]
     Unauthorized,
@@ -191,7 +194,7 @@ impl ApiError {
             | Self::ResponseMemoryFull { .. } => Retry::Safe,
             Self::NoLeader | Self::LeaderUnreachable => Retry::Safe,
             Self::RateLimited | Self::TooManyStreams { .. } => Retry::Safe,
-            Self::QueueTimeout => Retry::Ambiguous,
+            Self::QueueTimeout | Self::Revoked => Retry::Ambiguous,
             _ => Retry::Useless,
         }
     }
@@ -203,7 +206,9 @@ impl ApiError {
             | Self::NoSuchDatabase(_)
             | Self::NoSuchUser(_)
             | Self::NoDeletedDatabase(_) => StatusCode::NOT_FOUND,
-            Self::Unauthorized | Self::Jwt(_) | Self::UserRequired => StatusCode::UNAUTHORIZED,
+            Self::Unauthorized | Self::Jwt(_) | Self::UserRequired | Self::Revoked => {
+                StatusCode::UNAUTHORIZED
+            }
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::RateLimited

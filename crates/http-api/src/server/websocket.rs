@@ -2,6 +2,7 @@
 //! clients.
 
 use crate::access::auth::Login;
+use crate::access::revocation::Revocation;
 use crate::request::selector::Selector;
 use crate::response::{ApiError, Response, empty, with_body};
 use crate::router::Router;
@@ -21,7 +22,7 @@ use sqlrep_hrana::{
 use sqlrep_service::ShutdownSignal;
 use std::borrow::Cow;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::OnceCell;
 
 /// A connection's pending WebSocket upgrade, which takes effect after its last HTTP response.
@@ -105,6 +106,7 @@ impl Upgrade {
                     router,
                     selector,
                     selected,
+                    revocation: router.authorizer.revocation(),
                 };
                 let session = router.hrana.serve_websocket_with(
                     TokioIo::new(socket),
@@ -112,7 +114,10 @@ impl Upgrade {
                     shutdown.wait(),
                     options,
                 );
-                session.await;
+                let revocation = authenticator.revocation.as_ref();
+                if let Err(error) = Revocation::guard(revocation, Box::pin(session)).await {
+                    tracing::debug!(%error, "closed a WebSocket");
+                }
             }
             Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
@@ -125,6 +130,7 @@ struct Client<'a> {
     selector: Selector,
     /// The name of the database, and its handler.
     selected: OnceCell<(Cow<'static, str>, Hrana)>,
+    revocation: Option<Arc<Revocation>>,
 }
 
 impl Client<'_> {
@@ -132,6 +138,9 @@ impl Client<'_> {
         let router = self.router;
         if router.authorizer.lacks_users() {
             Box::pin(router.authorizer.wait_for_users(login, None)).await?;
+        }
+        if let Some(revocation) = &self.revocation {
+            revocation.set_user(|| login.credentials());
         }
         if let Some((name, _)) = self.selected.get() {
             return router.authorizer.driver_rights(login, name).await;

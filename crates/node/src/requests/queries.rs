@@ -18,7 +18,9 @@ use crate::machine::Member;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers};
 use crate::timeouts::explain_query_limit;
 use crate::{QUERY_RUN_MAX, QUERY_WAIT_MAX};
-use sqlrep_core::{EntryId, NodeId, PeerError, ReadBound, ReadError, ReadLevel, ReadPermit};
+use sqlrep_core::{
+    EntryId, NodeId, PeerError, ReadBound, ReadError, ReadLevel, ReadPermit, access_check,
+};
 use sqlrep_env::{Clock, Latency, MemoryBudget};
 use sqlrep_replica::{QueryJob, ReadOnlyJob, Readers, ReplicaError};
 use sqlrep_service::{QueryOptions, Response};
@@ -113,7 +115,10 @@ impl Queries {
             // can run it whatever happened to it.
             let left = wait_max.saturating_sub(self.clock.now().since(since) + ELECTION_POLL);
             let may_wait = matches!(error, ReadError::NotLeader { .. }) && !left.is_zero();
-            if forwards == FORWARDS_MAX || !(is_replaced || may_wait) {
+            if forwards == FORWARDS_MAX
+                || !(is_replaced || may_wait)
+                || !access_check::passes(left).await
+            {
                 return Err(error);
             }
             if !is_replaced {

@@ -10,7 +10,7 @@ use super::SESSIONS_MAX;
 use super::dedup::CallDedup;
 use super::task::{CALLS_MAX, Call, SessionTask};
 use super::transaction::Transaction;
-use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, NodeId, WriteError};
+use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, NodeId, WriteError, access_check};
 use sqlrep_env::{Env, Lock, Moment, PoolShare, Shares};
 use sqlrep_service::{CallNumber, Committed, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Reply, Request};
@@ -169,7 +169,7 @@ impl Registry {
             self.count.send_replace(state.open.len());
         }
         tracing::debug!(session = %id, begin = ?options.begin, "session opened");
-        tokio::spawn(async move {
+        tokio::spawn(access_check::scope(access_check::current(), async move {
             let (end, respond) = task.run_to_end().await;
             entry.end = end;
             // Record the end and release the writer first, then respond to the last call, and then
@@ -178,7 +178,7 @@ impl Registry {
             drop(task.transaction);
             respond();
             drop(task.calls);
-        });
+        }));
         id
     }
 

@@ -21,6 +21,7 @@ mod memory_store;
 mod mode;
 mod optimistic_transactions;
 mod pages;
+mod removed_users;
 mod roles;
 mod schema;
 mod sessions;
