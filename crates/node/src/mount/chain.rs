@@ -154,7 +154,7 @@ impl Chain {
         self.decided().await;
     }
 
-    /// Waits until the chain no longer needs the seat.
+    /// Waits until the chain no longer needs the hold.
     pub(super) async fn decided(&self) {
         let mut decisions = self.decisions.clone();
         while decisions.changed().await.is_ok() {}
@@ -192,7 +192,7 @@ impl Sender {
         self.decisions.send_modify(|all| all.extend(decisions));
     }
 
-    /// Gives the seat to the successor. Returns false if there is none.
+    /// Gives the hold to the successor. Returns false if there is none.
     pub(super) fn hand_over(&self) -> bool {
         let mut links = self.chain.links.lock();
         (links.head, links.is_decided) = (None, true);

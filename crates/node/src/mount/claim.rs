@@ -1,9 +1,9 @@
 //! A connection's claim on the cluster's writer, which ends when the client's time is up.
 
 use super::chain::Chain;
+use super::hold_client::{HoldClient, Wait};
 use super::keeper::Keeper;
-use super::line::{Line, Place, Turn};
-use super::seat::{Seat, Wait};
+use super::line::{Line, Turn};
 use super::state::Mounts;
 use sqlrep_core::{NodeId, WriteError};
 use sqlrep_env::Lock;
@@ -11,6 +11,7 @@ use sqlrep_pages_wire::Hello;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of characters of a program's name in the status and the log.
@@ -44,7 +45,8 @@ pub(super) struct Claim {
     mounts: Arc<Mounts>,
     client: Arc<Client>,
     line: Arc<Line>,
-    place: Option<Place>,
+    /// Present while the claim waits in its line.
+    coming_turn: Option<oneshot::Receiver<Turn>>,
     /// The task that enforces the time limit can take the turn away.
     turn: Arc<Lock<Option<Turn>>>,
     kept: Option<Kept>,
@@ -62,7 +64,7 @@ impl Claim {
     pub(super) fn new(mounts: Arc<Mounts>, client: Arc<Client>, line: Arc<Line>) -> Self {
         Self {
             line,
-            place: None,
+            coming_turn: None,
             turn: Arc::default(),
             mounts,
             client,
@@ -112,8 +114,8 @@ impl Claim {
         }
     }
 
-    fn seat(&self) -> Option<Arc<Seat>> {
-        Some(self.turn.lock().as_ref()?.seat.clone())
+    fn hold(&self) -> Option<Arc<HoldClient>> {
+        Some(self.turn.lock().as_ref()?.hold.clone())
     }
 
     /// Joins the queue if necessary, and waits for the writer. While another transaction is ahead,
@@ -122,7 +124,7 @@ impl Claim {
     /// This method is cancel safe. After an error, the caller must release the claim.
     pub(super) async fn wait(&mut self, deadline: Instant) -> Result<Wait, WriteError> {
         if self.kept.is_some() {
-            self.abandon();
+            self.leave();
         }
         if self.join_line() {
             return Ok(Wait::Queued);
@@ -130,32 +132,34 @@ impl Claim {
         self.wait_for_turn().await;
         match self.chain() {
             Some(_) => Ok(Wait::Passed),
-            None => self.seat().ok_or(WriteError::NotDone)?.wait(deadline).await,
+            None => self.hold().ok_or(WriteError::NotDone)?.wait(deadline).await,
         }
     }
 
     /// Joins the line, unless the claim is in it. Returns whether it has joined after others.
     fn join_line(&mut self) -> bool {
-        if self.place.is_some() || self.turn.lock().is_some() {
+        if self.coming_turn.is_some() || self.turn.lock().is_some() {
             return false;
         }
         match self.line.join(&self.mounts) {
             Ok(turn) => self.begin_turn(turn),
-            Err(place) => self.place = Some(place),
+            Err(coming) => self.coming_turn = Some(coming),
         }
-        self.place.is_some()
+        self.coming_turn.is_some()
     }
 
     async fn wait_for_turn(&mut self) {
-        if let Some(place) = &mut self.place {
-            let turn = place.turn().await;
-            self.place = None;
+        if let Some(coming) = &mut self.coming_turn {
+            let turn = coming
+                .await
+                .expect("a line drops only the entries that are closed");
+            self.coming_turn = None;
             self.begin_turn(turn);
         }
     }
 
     fn begin_turn(&self, turn: Turn) {
-        turn.seat.client.lock().clone_from(&self.client.description);
+        turn.hold.client.lock().clone_from(&self.client.description);
         *self.turn.lock() = Some(turn);
     }
 
@@ -163,7 +167,7 @@ impl Claim {
     /// has the writer, and reaching the limit is reported.
     pub(super) fn keep(&mut self, limit: Duration, is_in_use: bool) {
         self.kept = None;
-        let (seat, chain, turn) = (self.seat(), self.chain(), self.turn.clone());
+        let (hold, chain, turn) = (self.hold(), self.chain(), self.turn.clone());
         let until = Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()));
         let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
@@ -173,8 +177,8 @@ impl Claim {
                 if let Some(chain) = chain {
                     chain.decided().await;
                 }
-                if let Some(seat) = seat {
-                    seat.keep(until).await;
+                if let Some(hold) = hold {
+                    hold.keep(until).await;
                 }
             };
             // If the hold ends early, the commit obtains the writer again.
@@ -189,10 +193,7 @@ impl Claim {
             }
             mounts.forget_writer_process(&client);
             let turn = turn.lock().take();
-            if let Some(turn) = turn {
-                // The client's next request cancels this task, and would withdraw a call.
-                turn.abandon();
-            }
+            drop(turn);
         }));
         self.kept = Some(Kept {
             until,
@@ -204,7 +205,7 @@ impl Claim {
     /// Takes the turn, whose hold is no longer renewed. Waits for it if the client has lost it.
     pub(super) async fn take_for_commit(&mut self, deadline: Instant) -> Result<Turn, WriteError> {
         if self.kept.is_some() && !self.cancel_limit() {
-            self.abandon();
+            self.leave();
         }
         self.stop_keeping();
         self.join_line();
@@ -225,22 +226,21 @@ impl Claim {
     /// Leaves the line, and returns the turn if it had come.
     fn leave(&mut self) -> Option<Turn> {
         self.stop_keeping();
-        self.place = None;
+        self.coming_turn = None;
         self.turn.lock().take()
     }
 
     /// Leaves the queue or releases the writer, and waits until the leader has done so.
     pub(super) async fn release(&mut self) {
-        if let Some(at) = self.leave().and_then(Turn::end) {
-            self.mounts.release_hold(at).await;
+        if let Some(turn) = self.leave() {
+            turn.end().await;
         }
     }
+}
 
-    /// Like [`release`](Self::release), but doesn't wait.
-    fn abandon(&mut self) {
-        if let Some(turn) = self.leave() {
-            turn.abandon();
-        }
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.stop_keeping();
     }
 }
 

@@ -125,20 +125,20 @@ impl Mounts {
         if let Some(chain) = turn.chain.clone() {
             commit = match chain.append(commit, self) {
                 Ok(outcome) => {
-                    turn.abandon();
+                    drop(turn);
                     return outcome.decision().await;
                 }
                 Err(commit) => commit,
             };
             chain.finish().await;
         }
-        let seat = turn.seat.clone();
-        let may_grow = turn.may_pass() && seat.has_hold() && self.peers.support_chains();
+        let hold = turn.hold.clone();
+        let may_grow = turn.may_pass() && hold.has_hold() && self.peers.support_chains();
         let head = may_grow.then(|| Head::begin(&commit, self)).flatten();
         let (sender, outcome) = Chain::begin(commit, head);
         turn.chain = Some(sender.chain.clone());
-        turn.abandon();
-        self.send_chain(sender, &seat, limits).await;
+        drop(turn);
+        self.send_chain(sender, &hold, limits).await;
         outcome.decision().await
     }
 

@@ -6,8 +6,8 @@ use super::chain::{Decision, Outcome};
 use super::claim::{Claim, Client};
 use super::commit::{Written, write_failure};
 use super::frames::Frames;
+use super::hold_client::Wait;
 use super::reading::{Newest, snapshot_lost};
-use super::seat::Wait;
 use super::socket::Mount;
 use super::state::Mounts;
 use super::{GRACE, stopped};
@@ -94,6 +94,14 @@ async fn unless_stopped<T>(
 
 async fn receive<M: Message>(frames: &mut Frames) -> Result<M, Halt> {
     frames.receive().await?.ok_or(Halt::Closed)
+}
+
+/// Waits until a client gives up its request for the writer. This function is cancel safe.
+async fn wait_for_release(frames: &mut Frames) -> Result<(), Halt> {
+    match receive(frames).await? {
+        Request::Release => Ok(()),
+        _ => Err(incompatible("only Release may follow a pending Reserve")),
+    }
 }
 
 /// Sends the response to a request. Returns whether the connection stays open.
@@ -465,10 +473,7 @@ impl Connection {
             let turn = tokio::select! {
                 biased;
                 turn = self.claim.wait(Instant::now() + wait_max) => turn,
-                request = receive(frames) => return match request? {
-                    Request::Release => Ok(false),
-                    _ => Err(incompatible("only Release may follow a pending Reserve")),
-                },
+                released = wait_for_release(frames) => return released.map(|()| false),
             };
             match turn.map_err(|error| write_failure(&error))? {
                 Wait::Granted { index, checksum } => break (index, checksum),
@@ -483,7 +488,11 @@ impl Connection {
         };
         // The hold isn't renewed in the meantime, so a node that lags far behind loses the writer.
         if self.mounts.reader.newest_state().checksum != checksum {
-            self.mounts.reader.wait_for_index(index, wait_max).await?;
+            tokio::select! {
+                biased;
+                applied = self.mounts.reader.wait_for_index(index, wait_max) => applied?,
+                released = wait_for_release(frames) => return released.map(|()| false),
+            }
         }
         Ok(true)
     }

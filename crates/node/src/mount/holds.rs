@@ -6,6 +6,9 @@
 //! ```
 //!
 //! The client's node keeps renewing the lease, so a node that has died blocks writes only briefly.
+//!
+//! Each call has its own task, so a Release can overtake the call that starts its hold. The leader
+//! remembers such a Release, and that hold never starts.
 
 use super::GRACE;
 use super::workers::PageWorkers;
@@ -16,11 +19,12 @@ use crate::peer::{
 };
 use crate::settings::SharedSettings;
 use sqlrep_core::{EntryId, LogIndex, ReserveOptions, Reserved, Step, WriteError};
+use sqlrep_env::Lock;
 use sqlrep_replica::messages::kept_reply;
 use sqlrep_sql::Reply;
 use sqlrep_store::{Checksum, PageCount, Store};
 use sqlrep_wal_sm::{PageChunk, PageCommit, StagedPages};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -32,6 +36,9 @@ pub(super) const LEASE: Duration = Duration::from_secs(3);
 
 /// Maximum time for which one call waits for the writer.
 const POLL_MAX: Duration = Duration::from_millis(500);
+
+/// Number of releases of unknown holds that are remembered.
+const EARLY_RELEASES_MAX: usize = 1024;
 
 const NOT_ACTIVE: &str =
     "the transaction was rejected: the program isn't the active instance of its singleton";
@@ -175,6 +182,8 @@ impl HoldTask {
 pub(crate) struct HoldService {
     workers: Arc<PageWorkers>,
     holds: Arc<Holds>,
+    /// Accessed only while `holds` is locked.
+    early_releases: Lock<VecDeque<HoldId>>,
     settings: SharedSettings,
 }
 
@@ -184,6 +193,7 @@ impl HoldService {
             settings,
             workers,
             holds: Arc::default(),
+            early_releases: Lock::default(),
         }
     }
 
@@ -206,7 +216,7 @@ impl HoldService {
                 self.wait_for_hold(hold, is_granted).await
             }
             WriterCall::Release { hold } => {
-                if let Some(mut hold) = self.holds.remove(hold) {
+                if let Some(mut hold) = self.release(hold) {
                     // The task owns the position in the queue.
                     hold.task.shutdown().await;
                 }
@@ -279,6 +289,18 @@ impl HoldService {
         self.holds.remove(id).is_some()
     }
 
+    /// Removes a hold, or keeps it from starting.
+    fn release(&self, id: HoldId) -> Option<Hold> {
+        let mut holds = self.holds.lock();
+        let hold = holds.remove(&id);
+        if hold.is_none() {
+            let mut early = self.early_releases.lock();
+            early.truncate(EARLY_RELEASES_MAX - 1);
+            early.push_front(id);
+        }
+        hold
+    }
+
     fn start_hold(
         &self,
         (member, store): (&Member, &Arc<Store>),
@@ -307,8 +329,10 @@ impl HoldService {
         };
         // The lock keeps the task from looking for the hold before it has been inserted.
         let mut holds = self.holds.lock();
-        hold.task.spawn(task.run());
-        holds.insert(id, hold);
+        if !self.early_releases.lock().contains(&id) {
+            hold.task.spawn(task.run());
+            holds.insert(id, hold);
+        }
     }
 
     async fn wait_for_hold(&self, id: HoldId, is_due: fn(Progress) -> bool) -> WriterResult {

@@ -1,14 +1,14 @@
-//! The clients that take turns at one place in the leader's queue. With chained commits, all
+//! The clients that take turns at one position in the leader's queue. With chained commits, all
 //! clients of a socket are in one line. Otherwise each has a line to itself.
 //!
 //! Invariant: the writer is passed from client to client for at most [`PASSING_TIME`]. The next
 //! client then joins the end of the leader's queue, so other nodes and HTTP clients get their turn.
 
 use super::chain::{Chain, Left};
-use super::seat::{HoldAt, Seat};
+use super::hold_client::HoldClient;
 use super::state::Mounts;
 use sqlrep_env::Lock;
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -24,64 +24,47 @@ pub(super) struct Line(Lock<State>);
 struct State {
     /// Whether a [`Turn`] exists.
     is_taken: bool,
-    tickets: u64,
-    /// A connection has at most one entry.
-    waiting: BTreeMap<u64, oneshot::Sender<Turn>>,
+    /// A connection has at most one open entry. Each join removes the closed ones.
+    waiting: VecDeque<oneshot::Sender<Turn>>,
 }
 
-/// A position in a line. Dropping it leaves the line.
-pub(super) struct Place {
-    line: Arc<Line>,
-    ticket: u64,
-    turn: oneshot::Receiver<Turn>,
-}
-
-/// The front of a line. Dropping it gives the next client its turn.
+/// The front of a line. Dropping it gives the next client its turn, and releases the hold in the
+/// background unless a chain needs it.
 pub(super) struct Turn {
     /// `None` once the turn has been passed on.
     line: Option<Arc<Line>>,
-    pub(super) seat: Arc<Seat>,
-    /// The commits that precede this turn. The seat is theirs until they are decided.
+    pub(super) hold: Arc<HoldClient>,
+    /// The commits that precede this turn. The hold is theirs until they are decided.
     pub(super) chain: Option<Arc<Chain>>,
     passes_until: Option<Instant>,
 }
 
 impl Line {
-    /// Returns the turn if the line is empty, and otherwise a place at its end.
-    pub(super) fn join(self: &Arc<Self>, mounts: &Arc<Mounts>) -> Result<Turn, Place> {
-        let (line, mut state) = (self.clone(), self.0.lock());
+    /// Returns the turn if the line is empty, and otherwise its future. Dropping that leaves the
+    /// line.
+    pub(super) fn join(
+        self: &Arc<Self>,
+        mounts: &Arc<Mounts>,
+    ) -> Result<Turn, oneshot::Receiver<Turn>> {
+        let mut state = self.0.lock();
         if !std::mem::replace(&mut state.is_taken, true) {
-            return Ok(Turn::new(line, mounts.clone()));
+            return Ok(Turn::new(self.clone(), mounts.clone()));
         }
-        state.tickets += 1;
-        let (ticket, (sender, turn)) = (state.tickets, oneshot::channel());
-        state.waiting.insert(ticket, sender);
-        Err(Place { line, ticket, turn })
+        let (sender, turn) = oneshot::channel();
+        state.waiting.retain(|other| !other.is_closed());
+        state.waiting.push_back(sender);
+        Err(turn)
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.0.lock().waiting.iter().any(|it| !it.is_closed())
     }
 
     fn next(&self) -> Option<oneshot::Sender<Turn>> {
         let mut state = self.0.lock();
-        let next = state.waiting.pop_first();
+        let next = std::iter::from_fn(|| state.waiting.pop_front()).find(|it| !it.is_closed());
         state.is_taken = next.is_some();
-        next.map(|(_, sender)| sender)
-    }
-}
-
-impl Place {
-    /// Waits for the turn. This method is cancel safe.
-    pub(super) async fn turn(&mut self) -> Turn {
-        let turn = (&mut self.turn).await;
-        turn.expect("a place is removed from its line only to receive the turn")
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.line.0.lock().waiting.remove(&self.ticket);
-        self.turn.close();
-        if let Ok(turn) = self.turn.try_recv() {
-            turn.abandon();
-        }
+        next
     }
 }
 
@@ -89,7 +72,7 @@ impl Turn {
     fn new(line: Arc<Line>, mounts: Arc<Mounts>) -> Self {
         Self {
             line: Some(line),
-            seat: Seat::new(mounts),
+            hold: HoldClient::new(mounts),
             chain: None,
             passes_until: None,
         }
@@ -97,8 +80,7 @@ impl Turn {
 
     /// Returns whether another client is waiting, and may still be given the writer.
     pub(super) fn may_pass(&mut self) -> bool {
-        let is_awaited = |line: &Arc<Line>| !line.0.lock().waiting.is_empty();
-        self.line.as_ref().is_some_and(is_awaited) && self.has_time()
+        self.line.as_deref().is_some_and(Line::is_awaited) && self.has_time()
     }
 
     fn has_time(&mut self) -> bool {
@@ -106,20 +88,18 @@ impl Turn {
         now < *self.passes_until.get_or_insert(now + PASSING_TIME)
     }
 
-    /// Ends the turn. Returns the hold that the caller must release, unless a chain needs it.
-    pub(super) fn end(mut self) -> Option<HoldAt> {
-        self.pass_on()
-    }
-
-    /// Ends the turn, and releases its hold in the background.
-    pub(super) fn abandon(mut self) {
-        if let Some(at) = self.pass_on() {
-            self.seat.mounts.abandon_hold(at);
+    /// Ends the turn, and waits for the release of its hold.
+    pub(super) async fn end(mut self) {
+        if self.pass_on() {
+            self.hold.release().await;
         }
     }
 
-    fn pass_on(&mut self) -> Option<HoldAt> {
-        let line = self.line.take()?;
+    /// Returns whether the hold is no longer needed.
+    fn pass_on(&mut self) -> bool {
+        let Some(line) = self.line.take() else {
+            return false;
+        };
         let (next, chain) = (line.next(), self.chain.take());
         let left = match &chain {
             Some(chain) => chain.leave(next.is_some() && self.has_time()),
@@ -129,23 +109,23 @@ impl Turn {
             let turn = match left {
                 Left::Offered => Self {
                     line: Some(line),
-                    seat: self.seat.clone(),
+                    hold: self.hold.clone(),
                     chain,
                     passes_until: self.passes_until,
                 },
-                Left::Closed | Left::Decided => Self::new(line, self.seat.mounts.clone()),
+                Left::Closed | Left::Decided => Self::new(line, self.hold.mounts.clone()),
             };
-            if let Err(unwanted) = next.send(turn) {
-                unwanted.abandon();
-            }
+            // If that client has just left, dropping its turn passes it on.
+            drop(next.send(turn));
         }
-        (left == Left::Decided).then(|| self.seat.take())?
+        left == Left::Decided
     }
 }
 
 impl Drop for Turn {
-    /// A turn that has a hold is dropped only together with its node, so the lease ends that hold.
     fn drop(&mut self) {
-        self.pass_on();
+        if self.pass_on() {
+            self.hold.abandon();
+        }
     }
 }

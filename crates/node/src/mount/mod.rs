@@ -4,9 +4,33 @@
 //!
 //! ```text
 //!   application ─► connection ─┬─ read:   permit ─► pin ─► pages          (reading, boards)
-//!                              ├─ write:  claim ──► hold on the leader    (line, seat, holds)
+//!                              ├─ write:  claim ──► hold on the leader    (line, hold_client, holds)
 //!                              └─ commit: chain ──► one log entry         (chain, sending)
 //! ```
+//!
+//! # The states of the write lock
+//!
+//! A connection has a *claim*. The claims of a *line* take *turns*. A turn uses a *hold* on the
+//! leader, and its commit joins a *chain*, which uses that hold until the commit is decided.
+//!
+//! ```text
+//!   claim:  idle ─► in line ─► turn: waiting ─► turn: has the writer ─► commit in a chain ─► idle
+//!                      │            │                 ▲   │ time limit            │
+//!                      │            │                 └───┼── the next in line ◄──┘
+//!                      └────────────┴── release or drop ──┴─► idle
+//!
+//!   hold:   none ─► requested ─► granted ─► spent on an attempt ─► committed ─► none
+//!                       ▲           │ new leader    │ failed
+//!                       └─ reclaim ─┴───────────────┘
+//! ```
+//!
+//! | state | owner | dropping the owner |
+//! | --- | --- | --- |
+//! | in line | the receiver of a `Turn` | leaves the line |
+//! | turn | `Turn` | passes the turn on, and releases the hold unless a chain needs it |
+//! | has the writer | `Keeper`, the task of that state | ends the renewals and the time limit |
+//! | hold | `HoldClient` here, `HoldService` on the leader | releases it |
+//! | chain | `Sender` | reports unknown outcomes, and leaves the hold to the successor |
 //!
 //! # Invariants
 //!
@@ -16,6 +40,9 @@
 //!    with an unknown outcome, no failure is reported as a rejection.
 //! 3. Once a connection has seen a state or has been told of a commit, no transaction that begins
 //!    later on this node sees an older state.
+//! 4. No hold outlives its owner, unless the leader is unreachable. The hold's lease then ends it.
+//! 5. A transaction that has had the writer releases a hold only once the leader has queued the
+//!    hold that replaces it, so that no other write comes in between.
 
 mod boards;
 mod chain;
@@ -24,13 +51,13 @@ mod commit;
 mod connection;
 mod frames;
 mod head;
+mod hold_client;
 mod holds;
 mod keeper;
 mod leases;
 mod line;
 mod reading;
 mod reclaims;
-mod seat;
 mod sending;
 mod service;
 mod shared_cache;

@@ -2,8 +2,8 @@
 
 use super::chain::{Chain, Sender};
 use super::commit::write_failure;
+use super::hold_client::{HoldAt, HoldClient, back_off, is_transient};
 use super::holds::PendingCommit;
-use super::seat::{HoldAt, Seat, back_off, is_transient};
 use super::state::Mounts;
 use crate::peer::{Chunk, CommitTerms, HoldId, Progress, WriterCall};
 use sqlrep_core::{EntryId, WriteError};
@@ -74,15 +74,16 @@ impl Mounts {
     pub(super) async fn send_chain(
         self: &Arc<Self>,
         sender: Sender,
-        seat: &Seat,
+        hold: &HoldClient,
         (deadline, wait_max): (Instant, Duration),
     ) {
         let commits = sender.collect().await;
         let mut rest = &commits[..];
         while !rest.is_empty() {
-            let (at, count) = match self.replicate((&sender.chain, seat), rest, deadline).await {
+            let (at, count) = match self.replicate((&sender.chain, hold), rest, deadline).await {
                 Ok(sent) => sent,
                 Err(error) => {
+                    hold.abandon();
                     sender.report(failures(rest, &error).into_iter().map(Err));
                     break;
                 }
@@ -100,7 +101,7 @@ impl Mounts {
             sender.report((1..=count).map(|number| Ok(after.filter(|_| number == count))));
         }
         if !sender.hand_over() {
-            seat.abandon();
+            hold.abandon();
         }
     }
 
@@ -108,23 +109,21 @@ impl Mounts {
     /// for a lasting reason (invariant 2 of the parent module).
     async fn replicate(
         self: &Arc<Self>,
-        (chain, seat): (&Chain, &Seat),
+        (chain, hold): (&Chain, &HoldClient),
         commits: &[PendingCommit],
         deadline: Instant,
     ) -> Sent {
         let mut unknown = None;
         let attempts = async {
             loop {
-                let at = seat.take_granted(deadline).await?;
-                let next = chain.has_successor().then(|| HoldAt {
-                    hold: self.storage.env().entropy.next(),
-                    ..at
-                });
-                let successor = next.map(|next| (next.hold, seat.client.lock().clone()));
-                let sent = timeout_at(deadline, self.send_commits(at, commits, successor)).await;
+                let at = hold.spend(deadline).await?;
+                let next = chain.has_successor().then(|| hold.name_next(at));
+                let successor = next.map(|next| (next.hold, hold.client.lock().clone()));
+                let sent =
+                    timeout_at(deadline, self.send_commits(hold, at, commits, successor)).await;
                 let error = match sent {
                     Ok(Ok(sent)) => {
-                        next.into_iter().for_each(|next| seat.follow(next));
+                        hold.record_commit(next);
                         return Ok(sent);
                     }
                     Ok(Err(error)) => error,
@@ -132,9 +131,6 @@ impl Mounts {
                         cause: "a majority of the nodes didn't confirm the commit in time".into(),
                     },
                 };
-                [at].into_iter()
-                    .chain(next)
-                    .for_each(|at| self.abandon_hold(at));
                 match error {
                     // If the client had to settle this attempt, it would lose its turn.
                     WriteError::Unknown { .. } => unknown = Some(error.clone()),
@@ -150,6 +146,7 @@ impl Mounts {
 
     async fn send_commits(
         &self,
+        client: &HoldClient,
         at @ HoldAt { leader, hold }: HoldAt,
         commits: &[PendingCommit],
         next: Option<(HoldId, String)>,
@@ -163,7 +160,14 @@ impl Mounts {
         }
         let mut last_chunks = Vec::new();
         for commit in commits {
-            last_chunks.push((commit.terms, self.stage_at(at, &commit.pages).await?));
+            tokio::select! {
+                biased;
+                chunks = self.stage_at(at, &commit.pages) => {
+                    last_chunks.push((commit.terms, chunks?));
+                }
+                // The time to reclaim the writer is too short to finish a useless upload.
+                () = client.wait_for_later_term() => return Err(WriteError::NotDone),
+            }
         }
         match self
             .call_writer(leader, commit_call(hold, last_chunks, next))

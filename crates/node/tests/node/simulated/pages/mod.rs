@@ -1,5 +1,6 @@
 //! Applications that read and commit pages through a node, as `libsqlrep` does.
 
+mod cancellation;
 pub(super) mod chains;
 mod faults;
 mod leases;

@@ -1,5 +1,5 @@
-//! The place of one transaction, or of a chain, in the writer's queue. It keeps the leader's hold
-//! alive, and follows the leadership from node to node.
+//! This node's side of the hold of one transaction, or of a chain. It keeps the hold alive, and
+//! follows the leadership from node to node.
 //!
 //! A transaction that has had the writer *reclaims* it from a new leader, which delays all other
 //! writes for a moment. Any write that came first would make the transaction's commit fail.
@@ -10,7 +10,7 @@ use crate::WRITE_WAIT_MAX;
 use crate::peer::{self, HoldId, PeerRequest, PeerResponse, Progress, WriterCall, WriterResult};
 use sqlrep_core::{EntryId, LogIndex, NodeId, Retry, WriteError};
 use sqlrep_env::Lock;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -42,11 +42,14 @@ pub(super) enum Wait {
     Passed,
 }
 
-pub(super) struct Seat {
+/// Dropping it releases its holds.
+pub(super) struct HoldClient {
     pub(super) mounts: Arc<Mounts>,
     /// A description of the client whose turn it is.
     pub(super) client: Lock<String>,
-    state: Mutex<State>,
+    state: Lock<State>,
+    /// The holds of one attempt that is running or has failed. They may still have the writer.
+    spent: Lock<Vec<HoldAt>>,
     /// Set once the transaction has had the writer, so that the node can report that.
     writer: OnceLock<Arc<()>>,
 }
@@ -84,29 +87,26 @@ pub(super) async fn back_off(error: WriteError, deadline: Instant) -> Result<(),
     Ok(())
 }
 
-impl Seat {
+impl HoldClient {
     pub(super) fn new(mounts: Arc<Mounts>) -> Arc<Self> {
-        let state = Mutex::default();
         Arc::new(Self {
             mounts,
             client: Lock::default(),
-            state,
+            state: Lock::default(),
+            spent: Lock::default(),
             writer: OnceLock::new(),
         })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// See [`Claim::wait`](super::claim::Claim::wait).
     pub(super) async fn wait(&self, deadline: Instant) -> Result<Wait, WriteError> {
         let mut since = Instant::now();
         loop {
-            let error = match self.call_for_writer(deadline).await {
+            let progress = self.call_for_writer(deadline).await;
+            let error = match progress.inspect(|_| self.release_spent()) {
                 Ok(Progress::Granted { index, checksum }) => {
                     self.writer.get_or_init(|| self.mounts.node.writers.clone());
-                    let mut state = self.state();
+                    let mut state = self.state.lock();
                     (state.is_granted, state.reclaims) = (true, true);
                     return Ok(Wait::Granted { index, checksum });
                 }
@@ -120,13 +120,13 @@ impl Seat {
                 Err(WriteError::Unknown { .. }) => WriteError::NotLeader { leader: None },
                 // The leader's release can't reclaim, but it may know the ordinary request.
                 Err(WriteError::Unsupported { .. })
-                    if std::mem::take(&mut self.state().reclaims) =>
+                    if std::mem::take(&mut self.state.lock().reclaims) =>
                 {
                     WriteError::NotDone
                 }
                 Err(error) => error,
             };
-            self.abandon();
+            self.retire();
             if !is_transient(&error) {
                 return Err(error);
             }
@@ -135,8 +135,27 @@ impl Seat {
         }
     }
 
+    /// Stops using a hold after a failed call (invariant 5 of the parent module).
+    fn retire(&self) {
+        let reclaims = self.state.lock().reclaims;
+        let Some(at) = self.take() else {
+            return;
+        };
+        let mut spent = self.spent.lock();
+        match reclaims && spent.is_empty() {
+            true => spent.push(at),
+            false => self.mounts.abandon_hold(at),
+        }
+    }
+
+    fn release_spent(&self) {
+        for at in self.spent.lock().drain(..) {
+            self.mounts.abandon_hold(at);
+        }
+    }
+
     async fn call_for_writer(&self, deadline: Instant) -> WriterResult {
-        let (mounts, State { at, reclaims, .. }) = (&self.mounts, *self.state());
+        let (mounts, State { at, reclaims, .. }) = (&self.mounts, *self.state.lock());
         if let Some(HoldAt { leader, hold }) = at {
             return mounts.call_writer(leader, WriterCall::Renew { hold }).await;
         }
@@ -147,7 +166,7 @@ impl Seat {
             self.client.lock().clone(),
         );
         let term = mounts.peers.member.term().0;
-        *self.state() = State {
+        *self.state.lock() = State {
             at: Some(HoldAt { leader, hold }),
             term,
             is_granted: false,
@@ -163,7 +182,7 @@ impl Seat {
     /// Waits for the writer, unless the hold has it.
     async fn obtain(&self, deadline: Instant) -> Result<(), WriteError> {
         let since = Instant::now();
-        while !self.state().is_granted {
+        while !self.state.lock().is_granted {
             if matches!(self.wait(deadline).await?, Wait::Queued) && Instant::now() >= deadline {
                 let waited = since.elapsed();
                 return Err(WriteError::Expired { waited });
@@ -175,26 +194,28 @@ impl Seat {
     /// Keeps the writer across changes of the leader. Returns if the writer is lost in another way,
     /// or can't be reclaimed before `deadline`.
     pub(super) async fn keep(&self, deadline: Instant) {
-        let mut applied = self.mounts.peers.member.applied();
         loop {
-            let State {
-                at,
-                term,
-                is_granted,
-                ..
-            } = *self.state();
-            let is_later = |id: &Option<EntryId>| id.is_some_and(|id| id.term.0 > term);
+            let State { at, is_granted, .. } = *self.state.lock();
             if let Some(at) = at.filter(|_| is_granted) {
                 tokio::select! {
                     biased;
-                    // A new leader's first entry also shows that the same node was elected again.
-                    true = async { applied.wait_for(is_later).await.is_ok() } => self.abandon(),
+                    () = self.wait_for_later_term() => self.abandon(),
                     () = self.renew(at) => return,
                 }
             }
             if Box::pin(self.obtain(deadline)).await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Waits for a new leader's first entry, which also shows that the same node was elected again.
+    pub(super) async fn wait_for_later_term(&self) {
+        let term = self.state.lock().term;
+        let is_later = |id: &Option<EntryId>| id.is_some_and(|id| id.term.0 > term);
+        let mut applied = self.mounts.peers.member.applied();
+        if applied.wait_for(is_later).await.is_err() {
+            std::future::pending().await
         }
     }
 
@@ -209,31 +230,62 @@ impl Seat {
         }
     }
 
-    /// Waits for the writer, unless the hold has it, and passes the hold to the caller.
-    pub(super) async fn take_granted(&self, deadline: Instant) -> Result<HoldAt, WriteError> {
+    /// Waits for the writer, unless the hold has it, and spends the hold on one attempt to commit.
+    pub(super) async fn spend(&self, deadline: Instant) -> Result<HoldAt, WriteError> {
         self.obtain(deadline).await?;
-        self.take().ok_or(WriteError::NotDone)
+        let at = self.take().ok_or(WriteError::NotDone)?;
+        self.spent.lock().push(at);
+        Ok(at)
     }
 
-    pub(super) fn take(&self) -> Option<HoldAt> {
-        let mut state = self.state();
+    /// Names the hold that the attempt on `at` requests for the next transaction.
+    pub(super) fn name_next(&self, at: HoldAt) -> HoldAt {
+        let hold = self.mounts.storage.env().entropy.next();
+        let next = HoldAt { hold, ..at };
+        self.spent.lock().push(next);
+        next
+    }
+
+    fn take(&self) -> Option<HoldAt> {
+        let mut state = self.state.lock();
         state.is_granted = false;
         state.at.take()
     }
 
-    /// Continues with a hold that the leader has put at the front of its queue.
-    pub(super) fn follow(&self, at: HoldAt) {
-        self.state().at = Some(at);
+    /// Records that a commit has ended its hold, and has put `next` at the front of the queue.
+    pub(super) fn record_commit(&self, next: Option<HoldAt>) {
+        self.spent.lock().clear();
+        self.state.lock().at = next;
     }
 
     pub(super) fn has_hold(&self) -> bool {
-        self.state().at.is_some()
+        self.state.lock().at.is_some()
     }
 
+    /// Releases the hold, and waits for the leader. If that fails or is cancelled, dropping the
+    /// client tries again.
+    pub(super) async fn release(&self) {
+        self.release_spent();
+        let at = self.state.lock().at;
+        if let Some(at) = at
+            && self.mounts.try_release(at).await
+        {
+            self.take();
+        }
+    }
+
+    /// Releases all holds in the background.
     pub(super) fn abandon(&self) {
+        self.release_spent();
         if let Some(at) = self.take() {
             self.mounts.abandon_hold(at);
         }
+    }
+}
+
+impl Drop for HoldClient {
+    fn drop(&mut self) {
+        self.abandon();
     }
 }
 
@@ -288,14 +340,23 @@ impl Mounts {
         }
     }
 
-    pub(super) async fn release_hold(&self, HoldAt { leader, hold }: HoldAt) {
-        // If the call fails, the hold ends with its lease.
-        drop(self.call_writer(leader, WriterCall::Release { hold }).await);
+    async fn try_release(&self, HoldAt { leader, hold }: HoldAt) -> bool {
+        self.call_writer(leader, WriterCall::Release { hold })
+            .await
+            .is_ok()
     }
 
     /// Releases a hold in the background, because its leader may not respond.
-    pub(super) fn abandon_hold(self: &Arc<Self>, at: HoldAt) {
-        let mounts = self.clone();
-        tokio::spawn(async move { mounts.release_hold(at).await });
+    fn abandon_hold(self: &Arc<Self>, at: HoldAt) {
+        // Without a runtime, the node is being dropped.
+        let (Ok(runtime), mounts) = (tokio::runtime::Handle::try_current(), self.clone()) else {
+            return;
+        };
+        runtime.spawn(async move {
+            // The second call uses a new connection. If it fails too, the lease ends the hold.
+            if !mounts.try_release(at).await {
+                mounts.try_release(at).await;
+            }
+        });
     }
 }
