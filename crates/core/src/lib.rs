@@ -111,3 +111,7 @@ pub use write::{
 };
 #[doc(hidden)]
 pub use {state::InvalidKey as NoKey, state_machine::NoInterrupt as NothingRuns};
+
+/// Whether this build asserts invariants, as tests and the simulation do.
+#[doc(hidden)]
+pub const CHECKS_INVARIANTS: bool = cfg!(debug_assertions);

@@ -45,6 +45,7 @@ mod files;
 #[doc(hidden)]
 pub mod initial_data;
 mod inline;
+mod invariant;
 mod job;
 mod lineage;
 mod machine;

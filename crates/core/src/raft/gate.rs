@@ -140,6 +140,17 @@ impl Gate {
         holder.frontier.max(Some(index))
     }
 
+    /// Returns whether the reads of every holder wait for `entry`.
+    pub(super) fn holders_have(&self, entry: Option<EntryId>) -> bool {
+        let has_entry = |it: &Holder| it.frontier >= entry || it.until <= self.clock.now();
+        self.state().holders.values().all(has_entry)
+    }
+
+    /// Returns whether all leases that this node has granted have ended.
+    pub(super) fn is_expired(&self) -> bool {
+        self.state().granted_until <= self.clock.now()
+    }
+
     pub(super) fn has_lease(&self, node: NodeId) -> bool {
         let is_valid = |holder: &Holder| self.clock.now() < holder.until;
         self.state().holders.get(&node).is_some_and(is_valid)

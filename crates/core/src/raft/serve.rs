@@ -227,6 +227,10 @@ async fn handle_request<M: StateMachine>(
             if response.vote_granted {
                 response.vote_granted = shared.vote_guard.allow_vote(term, is_transfer);
             }
+            debug_assert!(
+                !response.vote_granted || is_transfer || shared.gate.is_expired(),
+                "a node doesn't vote during the leases that it has granted"
+            );
             ballot_out(&response, &shared.lease)
         }
         ControlRequest::Vote(ballot) => {

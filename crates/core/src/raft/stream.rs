@@ -236,6 +236,10 @@ impl Requests {
             let passed = window.committed_without_follower(&request);
             let passed = passed.filter(|_| !self.gate.has_lease(self.to));
             let request = AppendRequest::out(request, &self.lease, &self.frontier).await;
+            debug_assert!(
+                self.gate.holders_have(request.committed),
+                "no entry commits without the holder of a lease"
+            );
             let frame = codec::encode(&request);
             drop(request);
             if sender.send(frame).await.is_err() {

@@ -24,6 +24,7 @@ use crate::{
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A handle to the only thread that modifies the state. Clones share the worker.
 pub(crate) type ApplyWorker<M> = Worker<Applier<M>>;
@@ -187,6 +188,15 @@ impl<M: StateMachine> Applier<M> {
         if Some(entry.id) <= *self.state.applied.borrow() {
             return Ok(());
         }
+        debug_assert_eq!(
+            entry.id.index.0,
+            self.state.next_index(),
+            "entries are applied once and without a gap"
+        );
+        debug_assert!(
+            entry.id.index.0 < self.state.delivered.load(Ordering::SeqCst),
+            "only an entry that Raft has delivered is applied"
+        );
         self.log_replay(entry.id);
         let Prepared {
             metadata,
@@ -241,6 +251,10 @@ impl<M: StateMachine> Applier<M> {
         debug_assert!(
             *self.state.applied.borrow() < Some(entry.id),
             "entries must be applied in order"
+        );
+        debug_assert!(
+            is_ahead || self.state.machine.applied().id == Some(entry.id),
+            "the state and its published position advance together"
         );
         self.publish(entry.id);
         self.log_replayed(entry.id);
@@ -479,6 +493,7 @@ impl<M: StateMachine> Applier<M> {
         id: EntryId,
         replies: Vec<M::Reply>,
     ) -> Vec<Result<Done<M::Reply>, WriteError>> {
+        debug_assert_eq!(replies.len(), items.len(), "every request has one reply");
         let outcomes_by_key = plan.outcomes(keys, items);
         let outcome = |(reply, key_outcome)| match key_outcome {
             KeyOutcome::Executed => Ok(Done::now(reply, id)),
@@ -596,6 +611,11 @@ impl<M: StateMachine> Applier<M> {
             self.state.writing.close_outdated();
         }
         self.configure(&metadata)?;
+        debug_assert_eq!(
+            self.state.machine.durable().id,
+            id,
+            "an installed state is durable"
+        );
         // Raft purges the log after an installation, which is durable (safety rule 3: atomic
         // installs). Raise the floor first.
         self.state.retention.durable(id.map(|id| id.index));

@@ -145,6 +145,10 @@ impl<M: StateMachine> LocalState<M> {
             .map(LogIndex);
         let by_bytes = self.log_size.older_than(settings.log_retention_bytes);
         let upto = by_entries.max(by_bytes).min(self.retention.floor());
+        debug_assert!(
+            upto <= self.machine.durable().id.map(|id| id.index),
+            "the log keeps the entries that a restart replays"
+        );
         upto.filter(|upto| Some(*upto) > log.purged.map(|id| id.index))
     }
 }

@@ -21,6 +21,7 @@
 use super::head::Head;
 use super::holds::PendingCommit;
 use super::state::Mounts;
+use crate::invariant::invariant;
 use sqlrep_env::Lock;
 use sqlrep_pages_wire::chain::Undecided;
 use sqlrep_pages_wire::{Failure, FailureKind, State};
@@ -117,6 +118,10 @@ impl Chain {
         let Some(head) = head.and_then(|head| head.after(&commit, mounts)) else {
             return Err(commit);
         };
+        invariant!(
+            !links.is_decided && !links.commits.is_empty(),
+            "no commit joins a chain that has been sent"
+        );
         links.head = Some(head).filter(Head::has_room);
         links.commits.push(commit);
         Ok(self.outcome(links.commits.len() - 1))
@@ -143,6 +148,10 @@ impl Chain {
     pub(super) fn show(&self, pinned: &State) -> Option<(Undecided, Outcome)> {
         let mut links = self.links.lock();
         let undecided = links.head.as_ref()?.describe(pinned)?;
+        invariant!(
+            links.has_successor,
+            "only the next writer sees undecided pages"
+        );
         links.offered = None;
         Some((undecided, self.outcome(links.commits.len() - 1)))
     }
@@ -190,6 +199,10 @@ impl Sender {
     /// Reports the decisions about the next commits.
     pub(super) fn report(&self, decisions: impl Iterator<Item = Decision>) {
         self.decisions.send_modify(|all| all.extend(decisions));
+        invariant!(
+            self.decisions.borrow().is_sorted_by_key(Result::is_err),
+            "the commits that take effect are a prefix of their chain"
+        );
     }
 
     /// Gives the hold to the successor. Returns false if there is none.

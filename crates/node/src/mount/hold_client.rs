@@ -7,6 +7,7 @@
 use super::holds::LEASE;
 use super::state::Mounts;
 use crate::WRITE_WAIT_MAX;
+use crate::invariant::invariant;
 use crate::peer::{self, HoldId, PeerRequest, PeerResponse, Progress, WriterCall, WriterResult};
 use sqlrep_core::{EntryId, LogIndex, NodeId, Retry, WriteError};
 use sqlrep_env::Lock;
@@ -234,6 +235,10 @@ impl HoldClient {
     pub(super) async fn spend(&self, deadline: Instant) -> Result<HoldAt, WriteError> {
         self.obtain(deadline).await?;
         let at = self.take().ok_or(WriteError::NotDone)?;
+        invariant!(
+            self.spent.lock().is_empty(),
+            "one attempt to commit runs at a time"
+        );
         self.spent.lock().push(at);
         Ok(at)
     }
@@ -254,6 +259,10 @@ impl HoldClient {
 
     /// Records that a commit has ended its hold, and has put `next` at the front of the queue.
     pub(super) fn record_commit(&self, next: Option<HoldAt>) {
+        invariant!(
+            !self.has_hold(),
+            "nobody requests a hold while a chain is sent"
+        );
         self.spent.lock().clear();
         self.state.lock().at = next;
     }

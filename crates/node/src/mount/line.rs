@@ -7,6 +7,7 @@
 use super::chain::{Chain, Left};
 use super::hold_client::HoldClient;
 use super::state::Mounts;
+use crate::invariant::invariant;
 use sqlrep_env::Lock;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,6 +63,10 @@ impl Line {
 
     fn next(&self) -> Option<oneshot::Sender<Turn>> {
         let mut state = self.0.lock();
+        invariant!(
+            state.is_taken,
+            "only the one turn of a line passes itself on"
+        );
         let next = std::iter::from_fn(|| state.waiting.pop_front()).find(|it| !it.is_closed());
         state.is_taken = next.is_some();
         next

@@ -5,6 +5,7 @@ use super::commit::write_failure;
 use super::hold_client::{HoldAt, HoldClient, back_off, is_transient};
 use super::holds::PendingCommit;
 use super::state::Mounts;
+use crate::invariant::invariant;
 use crate::peer::{Chunk, CommitTerms, HoldId, Progress, WriterCall};
 use sqlrep_core::{EntryId, WriteError};
 use sqlrep_pages_wire::{Failure, FailureKind};
@@ -78,6 +79,10 @@ impl Mounts {
         (deadline, wait_max): (Instant, Duration),
     ) {
         let commits = sender.collect().await;
+        invariant!(
+            commits.len() == 1 || commits.iter().all(|it| it.pages.chunk_count() == 1),
+            "a large commit is alone in its chain"
+        );
         let mut rest = &commits[..];
         while !rest.is_empty() {
             let (at, count) = match self.replicate((&sender.chain, hold), rest, deadline).await {

@@ -229,6 +229,16 @@ impl CheckpointState {
         let part =
             |(tenant, end): (Arc<Generation>, _)| Part::new(&tenant, Some(tenant.clone()), end);
         parts.extend(changed.into_iter().flatten().map(part));
+        debug_assert!(
+            parts.iter().all(|part| part.end.anchor),
+            "only anchors are checkpointed"
+        );
+        debug_assert!(
+            parts
+                .iter()
+                .all(|part| part.end.position <= parts[0].end.position),
+            "no database is ahead of its checkpoint"
+        );
         Self {
             parts,
             rows,
@@ -459,6 +469,7 @@ impl CheckpointState {
     }
 
     fn record_position(&mut self, root: &Generation) -> Result<(), StoreError> {
+        debug_assert!(self.is_committed(), "the journal precedes the position");
         let record = root.record(self.end(), self.files).encode();
         self.written.bytes += lock(&root.directory().slots).record(&record)?;
         Ok(())
@@ -471,6 +482,10 @@ impl CheckpointState {
             tenants.record_durable(rows, parts.map(|part| (part.generation(root), &part.end)));
         }
         let mut state = root.state();
+        debug_assert!(
+            state.durable.position <= self.end().position,
+            "the durable position never decreases"
+        );
         state.durable = self.end().clone();
         [state.table, state.tail, state.manifest] = self.files;
         state.entries = state.entries.saturating_sub(self.entries);
