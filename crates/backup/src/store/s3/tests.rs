@@ -143,6 +143,19 @@ async fn a_conflict_between_conditional_writes_is_retried() {
     assert!(put(&*open(&cloud, ""), 1, "first").await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lasting_conflict_is_an_error_and_not_a_stored_file() {
+    for code in ["ConditionalRequestConflict", "OperationAborted", ""] {
+        let cloud = bucket(true, move |request| {
+            (request.head.method == "PUT").then(|| response(409, format!("<Code>{code}</Code>")))
+        });
+        let stored = open(&cloud, "")
+            .put(snapshot(1), 0, content("first").await)
+            .await;
+        assert_ne!(stored.expect_err(code).retry(), sqlrep_env::Retry::Useless);
+    }
+}
+
 #[tokio::test]
 async fn every_upload_has_the_checksum_that_object_lock_requires() {
     let cloud = bucket(true, |request| {
