@@ -89,6 +89,7 @@ Tests:
   upgrade [BINARY...]     test rolling upgrades from earlier releases, oldest first
   planted [WORD]          verify that the tests catch planted bugs
   valgrind                check cached statements for memory errors
+  sim --minutes N         run simulations of new seeds, and check that a sample replays
   sim [--shared-build] --seeds N [--first S]
   sim --seed S [--trace | --twice]
                           run simulations; --shared-build reuses the build of cargo test,

@@ -23,7 +23,7 @@ struct Totals {
 pub(crate) fn run(first: u64, count: u64) -> ExitCode {
     let clock = SystemClock::start();
     let sum = Mutex::new(Totals::default());
-    seeds::each(first, count, |seed| {
+    seeds::each(first..first + count, |seed| {
         let report = sqlrep_sim::differential(seed);
         if count == 1 {
             print_requests(&report);

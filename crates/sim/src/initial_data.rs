@@ -13,10 +13,13 @@
 
 use crate::applied::Sampler;
 use crate::bucket::Bucket;
-use crate::machine::{Machine, NODES, SimulationConfig, name};
+use crate::config::SimulationConfig;
+use crate::hosts::network;
+use crate::machine::{Machine, name};
 use crate::random::Random;
 use crate::scratch::host_directory;
-use crate::simulation::{Report, network};
+use crate::simulation::Report;
+use crate::sockets::SimulatedSockets;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,6 +33,7 @@ use sqlrep_sql::{Begin, Outcome, Request, Rules, Value};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use turmoil::Sim;
@@ -38,6 +42,8 @@ const LOADED: &str = "initial data loaded";
 const REJECTED: &str = "initial data rejected";
 const INTERRUPTED: &str = "crashes during initial loads";
 pub(crate) const COUNTERS: [&str; 3] = [LOADED, REJECTED, INTERRUPTED];
+
+const NODES: u64 = 3;
 
 /// The table that only the initial data has.
 const TABLE: &str = "initial";
@@ -112,7 +118,12 @@ impl Process {
     async fn run(self) -> turmoil::Result {
         let (machine, boot) = (&self.machine, self.world.unique());
         let sampler = Sampler::new(&self.world, machine.number);
-        let mut options = machine.options(boot, machine.disk(), sampler.clone());
+        let mut options = machine.options(
+            boot,
+            machine.disk(),
+            sampler.clone(),
+            Arc::new(SimulatedSockets),
+        );
         options.has_initial_data = self.has_source;
         if self.joins_late {
             options.bootstrap_expect = None;
@@ -289,7 +300,7 @@ impl Driver {
 fn run_initial_data(seed: u64) -> Report {
     let (world, random) = (World::new(seed), Random::new(seed, "initial data"));
     let mut shape = SimulationConfig::generate(seed);
-    (shape.rules_max, shape.backup) = (Rules::default(), None);
+    (shape.rules_max, shape.backup, shape.nodes) = (Rules::default(), None, NODES);
     let (bucket, host) = (Bucket::new(&world), host_directory());
     let machine = |number| Machine::new(number, &world, &shape, &bucket, host.path());
     let mut driver = Driver {

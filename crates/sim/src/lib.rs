@@ -1,5 +1,5 @@
-//! Deterministic simulation testing: three complete nodes, including SQLite, run on simulated
-//! disks, clocks and a simulated network.
+//! Deterministic simulation testing: three or five complete nodes, including SQLite, run on
+//! simulated disks, clocks and a simulated network.
 //!
 //! A seed determines everything that happens: the client operations, the faults and their timing,
 //! and the latency of each message. A failure can therefore be replayed as often as necessary.
@@ -7,6 +7,7 @@
 //! # Replaying a seed
 //!
 //! ```text
+//! cargo xtask sim --minutes 10           run new seeds for ten minutes
 //! cargo xtask sim --seeds 100            run seeds 1 to 100
 //! cargo xtask sim --seed 17              run one seed, and print its trace on failure
 //! cargo xtask sim --seed 17 --trace      run one seed, and always print its trace
@@ -25,7 +26,7 @@
 //!
 //! The following parts are simulated:
 //!
-//! - sockets and the network (turmoil);
+//! - sockets and the network (turmoil), and processes that can be frozen;
 //! - disks, with sync latency, power loss, torn writes, I/O errors and running out of space;
 //! - the object store and its faults;
 //! - clocks, randomness and threads: each step of a worker is an event in simulated time.
@@ -66,11 +67,14 @@ mod applied;
 mod bucket;
 mod check;
 mod client;
+mod config;
 mod deprecated;
 mod differential;
 mod faults;
 mod history;
+mod hosts;
 mod initial_data;
+mod kernel;
 mod limits;
 mod machine;
 mod random;
@@ -79,6 +83,7 @@ mod simulation;
 mod sockets;
 mod succession;
 mod time;
+mod valves;
 mod workload;
 mod world;
 
@@ -105,6 +110,8 @@ pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 /// of these counters.
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
+    &faults::stalls::KINDS,
+    &[client::failovers::DEPOSED_READS, simulation::FIVE_NODES],
     &machine::CHANGES,
     &client::leases::COUNTERS,
     &client::pages::CHAINS,

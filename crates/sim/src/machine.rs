@@ -1,30 +1,26 @@
 //! A simulated machine. Its disk and clock persist across restarts of its process.
 //!
-//! The process consists of a complete node and its clients, which run on the turmoil host's runtime
-//! and are killed together. A process never exits by itself. It records in its [`Phase`] that it
-//! must exit, and waits for the simulation driver to kill it. This guarantees that none of its
-//! tasks keeps running.
+//! The process consists of a complete node and its clients, which share a runtime, and are frozen
+//! and killed together. A process never exits by itself. It records in its [`Phase`] that it must
+//! exit, and waits for the simulation driver to kill it. This guarantees that none of its tasks
+//! keeps running.
 
 use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
-use crate::check::feed::FeedConfig;
 use crate::client::journal;
+use crate::config::SimulationConfig;
 use crate::limits::LimitedExecutor;
 use crate::random::Random;
 use crate::scratch::ScratchDisk;
-use crate::sockets::SimulatedSockets;
 use crate::time::NodeClock;
-use crate::world::{DATABASES, World};
-use sqlrep_backup::Levels;
+use crate::world::World;
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedEntropy, SimulatedExecutor};
-use sqlrep_node::{
-    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions, Platform, Profile,
-};
+use sqlrep_node::{ContinuousBackup, Net, Node, NodeError, NodeOptions, Platform, Profile};
 use sqlrep_service::{Admin, Role, Status};
-use sqlrep_sql::Rules;
+use sqlrep_transport_tcp::Sockets;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -32,9 +28,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-/// Number of voters in the cluster.
-pub(crate) const NODES: u64 = 3;
 
 /// The counter names for completed changes of the membership.
 pub(crate) const CHANGES: [&str; 3] = ["promotions", "demotions", "removals"];
@@ -93,124 +86,6 @@ pub(crate) struct DiskCopy {
     corrupt_generation: Option<u64>,
 }
 
-/// The settings of the continuous backup.
-#[derive(Clone)]
-pub(crate) struct BackupConfig {
-    interval: Duration,
-    levels: Levels,
-    verify: Option<Duration>,
-}
-
-impl BackupConfig {
-    /// Chooses intervals so short that files are merged and expire within a simulation.
-    fn generate(random: &Random) -> Self {
-        let seconds = |choices| Duration::from_secs(*random.pick(choices));
-        Self {
-            interval: random.millis(50, 1_000),
-            levels: Levels {
-                merge: vec![seconds(&[1, 2]), seconds(&[4, 300])],
-                snapshot: seconds(&[3, 8, 86_400]),
-                keep: seconds(&[2, 86_400]),
-                keep_changes: seconds(&[1, 300]),
-                ..Levels::default()
-            },
-            verify: random.chance(50).then(|| seconds(&[2, 3_600])),
-        }
-    }
-}
-
-/// The configuration of a simulation. It depends on the seed and is constant during a run.
-#[derive(Clone)]
-pub(crate) struct SimulationConfig {
-    pub(crate) mode: Mode,
-    pub(crate) profile: Profile,
-    pub(crate) checkpoint: CheckpointPolicy,
-    pub(crate) log_segment_bytes: u64,
-    pub(crate) log_retention_entries: u64,
-    pub(crate) page_bytes: u32,
-    /// Duration of a sync, in microseconds.
-    pub(crate) sync_us: u64,
-    /// Whether disks can run out of space. This requires larger log segments, because the entries
-    /// in flight must fit into half a segment.
-    pub(crate) full_disks: bool,
-    /// Number of padding bytes appended to each INSERT statement.
-    pub(crate) padding_bytes: usize,
-    /// The newest SQL rules that nodes support. Under the oldest rules, some statements cause
-    /// internal errors.
-    pub(crate) rules_max: Rules,
-    /// The `statements_max` setting, if this run lowers it so that a batch of queued writes can
-    /// exceed it.
-    pub(crate) statements_max: Option<u32>,
-    pub(crate) backup: Option<BackupConfig>,
-    /// Whether loads replace the whole database. If so, only the journal clients run, because the
-    /// checks for the other clients assume that their tables persist.
-    pub(crate) file_loads: bool,
-    /// The `pipelined_transactions` setting, which has an effect only in page mode.
-    pub(crate) pipelined: bool,
-    pub(crate) feed: Option<FeedConfig>,
-    /// Whether mounts use read leases.
-    pub(crate) leases: bool,
-    /// Whether mounts have chained commits, and several clients that write at the same time.
-    pub(crate) chains: bool,
-    /// Whether each machine has its own profile and leader priority.
-    pub(crate) is_mixed: bool,
-    /// Number of databases, including the default one.
-    pub(crate) databases: usize,
-}
-
-impl SimulationConfig {
-    /// Generates a configuration. It often has very small limits, so that rare code paths run
-    /// often.
-    pub(crate) fn generate(seed: u64) -> Self {
-        let random = Random::new(seed, "shape");
-        let full_disks = random.chance(40);
-        let entries_max = *random.pick(&[5, 50, 500, 1_000_000]);
-        // Half of the runs in statement mode behave like a cluster of an earlier release, where
-        // writers don't wait. The rules have no effect in page mode.
-        let is_upgraded = seed.is_multiple_of(4);
-        // Two consecutive seeds out of every ten, so that both modes are covered.
-        let file_loads = seed % 10 >= 8;
-        Self {
-            // Alternate by seed, so that any range of seeds covers both modes.
-            mode: [Mode::Statement, Mode::Page][usize::from(!seed.is_multiple_of(2))],
-            profile: *random.pick(&[Profile::Standard, Profile::Fast]),
-            checkpoint: CheckpointPolicy {
-                entries_max,
-                age_max: random.millis(1_000, 60_000),
-                ..CheckpointPolicy::default()
-            },
-            log_segment_bytes: if full_disks {
-                4 << 20
-            } else {
-                *random.pick(&[4 << 10, 32 << 10, 1 << 20])
-            },
-            log_retention_entries: *random.pick(&[1, 20, 200, 100_000]),
-            page_bytes: *random.pick(&[512, 1024, 4096]),
-            sync_us: *random.pick(&[500, 2_000, 8_000]),
-            full_disks,
-            padding_bytes: if full_disks { 16 << 10 } else { 0 },
-            rules_max: {
-                let older = [1, 1, 2, 3, 4, 5].map(Rules::from_number);
-                let older = random.pick(&older).expect("these versions exist");
-                if is_upgraded { older } else { Rules::default() }
-            },
-            statements_max: random.chance(25).then_some(20),
-            backup: random.chance(75).then(|| BackupConfig::generate(&random)),
-            file_loads,
-            pipelined: seed % 4 == 3,
-            // The feed requires the newest rules.
-            feed: (!is_upgraded && seed % 3 != 2).then(|| FeedConfig::generate(seed, file_loads)),
-            leases: Random::new(seed, "leases").chance(75),
-            chains: Random::new(seed, "chains").chance(50),
-            is_mixed: Random::new(seed, "mixed").chance(30),
-            databases: match !is_upgraded && matches!(seed % 11, 2 | 4 | 8 | 9) {
-                true => DATABASES.len(),
-                false => 1,
-            },
-        }
-    }
-}
-
 /// A handle to one machine. Clones share the same machine.
 #[derive(Clone)]
 pub(crate) struct Machine {
@@ -221,6 +96,10 @@ pub(crate) struct Machine {
     pub(crate) slow_us: Arc<AtomicU64>,
     /// The offset of the machine's wall clock from the true time.
     pub(crate) clock_error_ms: Arc<AtomicI64>,
+    /// The total time for which the machine's processes have been stopped.
+    pub(crate) stopped_ms: Arc<AtomicU64>,
+    /// The time for which the machine has been suspended since its process started.
+    pub(crate) suspended_ms: Arc<AtomicU64>,
     bucket: Bucket,
     /// The host directory for the scratch files of loads.
     scratch: PathBuf,
@@ -265,6 +144,8 @@ impl Machine {
             shape: shape.clone(),
             slow_us: Arc::default(),
             clock_error_ms: Arc::default(),
+            stopped_ms: Arc::default(),
+            suspended_ms: Arc::default(),
             bucket: bucket.clone(),
             scratch: host.join(name(number)),
             commands: watch::channel(ProcessCommand::Nothing).0,
@@ -342,6 +223,17 @@ impl Machine {
         self.state().status.clone()
     }
 
+    /// Returns the term in which the node believed that it leads, at its last status.
+    pub(crate) fn led_term(&self) -> Option<u64> {
+        let state = self.state();
+        let status = state.status.as_ref()?;
+        (status.role == Role::Leader).then_some(status.term.0)
+    }
+
+    pub(crate) fn stopped_time(&self) -> Duration {
+        Duration::from_millis(self.stopped_ms.load(Ordering::Relaxed))
+    }
+
     /// Returns whether the clients of all databases have reached `milestone` on this node.
     pub(crate) fn has_reached(&self, milestone: Milestone) -> bool {
         let reached = &self.state().reached;
@@ -378,6 +270,7 @@ impl Machine {
                 timer.clone(),
                 self.world.now(),
                 self.clock_error_ms.clone(),
+                self.suspended_ms.clone(),
                 self.clock_rate(),
             )),
             entropy: Arc::new(SimulatedEntropy::new(seed)),
@@ -396,14 +289,15 @@ impl Machine {
         boot: u64,
         disk: SimulatedDisk,
         sampler: Arc<Sampler>,
+        sockets: Arc<dyn Sockets>,
     ) -> NodeOptions {
         let mut options = NodeOptions::new(name(self.number));
         options.mode = Some(self.shape.mode);
         options.node_id = NodeId::new(self.number);
         options.raft_address = format!("0.0.0.0:{PORT}");
         options.raft_advertised = Some(address(self.number));
-        options.join = (1..=NODES).map(address).collect();
-        options.bootstrap_expect = u32::try_from(NODES).ok();
+        options.join = (1..=self.shape.nodes).map(address).collect();
+        options.bootstrap_expect = u32::try_from(self.shape.nodes).ok();
         options.profile = self.shape.profile;
         if self.shape.is_mixed {
             let random = Random::new(self.world.seed, &format!("profile {}", self.number));
@@ -442,14 +336,15 @@ impl Machine {
         options.scratch_directory = Some(scratch);
         options.surroundings = Some(Platform {
             disk: Arc::new(disk) as Arc<dyn Disk>,
-            network: Net::Sockets(Arc::new(SimulatedSockets)),
+            network: Net::Sockets(sockets),
             env: self.env(boot, sampler),
         });
         options
     }
 
-    /// Runs the machine's process on its turmoil host, from boot until the driver kills it.
-    pub(crate) async fn run(self) {
+    /// Runs the machine's process from boot until the driver kills it.
+    pub(crate) async fn run(self, sockets: Arc<dyn Sockets>) {
+        self.suspended_ms.store(0, Ordering::Relaxed);
         let (boot, disk) = {
             let mut state = self.state();
             state.boots += 1;
@@ -458,7 +353,14 @@ impl Machine {
         };
         self.note(format_args!("started, boot {boot}"));
         let sampler = Sampler::new(&self.world, self.number);
-        match Box::pin(Node::start(self.options(boot, disk, sampler.clone()))).await {
+        match Box::pin(Node::start(self.options(
+            boot,
+            disk,
+            sampler.clone(),
+            sockets,
+        )))
+        .await
+        {
             Ok(node) => {
                 sampler.attach(&node.admin());
                 self.serve(node, boot, &sampler).await;

@@ -16,6 +16,7 @@ use std::process::ExitCode;
 
 const USAGE: &str = "usage: sqlrep-sim [differential] --seeds N [--first S]
        sqlrep-sim [differential] --seed S
+       sqlrep-sim --minutes N
        sqlrep-sim --seed S --trace | --twice";
 
 fn main() -> ExitCode {
@@ -40,9 +41,12 @@ fn main() -> ExitCode {
                 _ => usage(),
             }
         }
-        ["--seeds", count] => number(count).map_or_else(usage, |count| seed_range::run(1, count)),
+        ["--minutes", minutes] => number(minutes)
+            .filter(|it| *it > 0)
+            .map_or_else(usage, seed_range::run_new),
+        ["--seeds", count] => number(count).map_or_else(usage, |count| seed_range::run(1..=count)),
         ["--seeds", count, "--first", first] => match (number(count), number(first)) {
-            (Some(count), Some(first)) => seed_range::run(first, count),
+            (Some(count), Some(first)) => seed_range::run(first..first + count),
             _ => usage(),
         },
         _ => usage(),

@@ -1,7 +1,7 @@
 //! Runs many seeds, each in its own process.
 
 use crate::seeds;
-use sqlrep_env::{Clock, SystemClock};
+use sqlrep_env::{Clock, Entropy, OsEntropy, SystemClock};
 use sqlrep_sim::{CLIENT_FAULTS, FAULTS, FEATURES, SESSIONS};
 use std::collections::BTreeMap;
 use std::io;
@@ -9,8 +9,17 @@ use std::process::{Command, ExitCode, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 /// A run of at least this many seeds must include every kind of fault and every way of ending a
-/// session.
-const FULL_COVERAGE_SEEDS: u64 = 50;
+/// session. Fewer new seeds can miss the rarest events by chance.
+const FULL_COVERAGE_SEEDS: u64 = 300;
+
+/// One seed in this many runs twice. A prime doesn't favor the features that a remainder selects.
+const REPLAY_INTERVAL: u64 = 23;
+
+/// New seeds are below this number, because further seeds are derived from them by multiplication.
+const NEW_SEEDS: u64 = 1_000_000_000_000;
+
+#[allow(unexpected_cfgs, reason = "`cargo xtask sim` sets `tokio_unstable`")]
+const IS_DETERMINISTIC: bool = cfg!(tokio_unstable);
 
 fn child(seed: u64, trace: bool) -> io::Result<Output> {
     let mut command = Command::new(std::env::current_exe()?);
@@ -24,6 +33,8 @@ fn child(seed: u64, trace: bool) -> io::Result<Output> {
 /// The totals over all seeds.
 #[derive(Default)]
 struct Totals {
+    seeds: u64,
+    replayed: u64,
     failed: Vec<u64>,
     acknowledged: u64,
     counts: BTreeMap<String, u64>,
@@ -50,25 +61,47 @@ impl Totals {
     }
 }
 
-pub(crate) fn run(first: u64, count: u64) -> ExitCode {
+/// Runs consecutive seeds from a random one, and starts none after `minutes`.
+pub(crate) fn run_new(minutes: u64) -> ExitCode {
+    let (clock, first) = (SystemClock::start(), OsEntropy.next() % NEW_SEEDS);
+    println!("running the seeds from {first} for {minutes} min");
+    run((first..).take_while(|_| clock.now().0.as_secs() / 60 < minutes))
+}
+
+pub(crate) fn run(seeds: impl Iterator<Item = u64> + Send) -> ExitCode {
     let clock = SystemClock::start();
     let sum = Mutex::new(Totals::default());
-    seeds::each(first, count, |seed| {
-        record_result(seed, child(seed, false), &sum)
+    seeds::each(seeds, |seed| {
+        let output = child(seed, false);
+        // The summary line has a hash of the whole trace.
+        let replays = output
+            .as_ref()
+            .ok()
+            .filter(|_| IS_DETERMINISTIC && seed.is_multiple_of(REPLAY_INTERVAL))
+            .map(|first| child(seed, false).is_ok_and(|second| second.stdout == first.stdout));
+        let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+        record_result(seed, output, &mut sum);
+        sum.replayed += u64::from(replays.is_some());
+        if replays == Some(false) {
+            sum.failed.push(seed);
+            eprintln!("seed {seed} FAILED to replay: cargo xtask sim --seed {seed} --twice");
+        }
     });
     let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     sum.failed.sort_unstable();
     println!(
-        "{count} seeds in {:.0} s: {} calls acknowledged, {:?}",
+        "{} seeds in {:.0} s, {} of them twice: {} calls acknowledged, {:?}",
+        sum.seeds,
         clock.now().0.as_secs_f64(),
+        sum.replayed,
         sum.acknowledged,
         sum.counts
     );
-    evaluate(count, &sum)
+    evaluate(&sum)
 }
 
-fn record_result(seed: u64, output: io::Result<Output>, sum: &Mutex<Totals>) {
-    let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+fn record_result(seed: u64, output: io::Result<Output>, sum: &mut Totals) {
+    sum.seeds += 1;
     match output {
         Ok(output) => {
             let stdout = String::from_utf8_lossy(&output.stdout);
@@ -88,21 +121,21 @@ fn record_result(seed: u64, output: io::Result<Output>, sum: &Mutex<Totals>) {
     }
 }
 
-fn evaluate(count: u64, sum: &Totals) -> ExitCode {
+fn evaluate(sum: &Totals) -> ExitCode {
     let kinds = FAULTS.iter().chain(SESSIONS).chain(CLIENT_FAULTS);
     let kinds = kinds.chain(FEATURES.iter().copied().flatten());
     let missing: Vec<&&str> = kinds
         .filter(|kind| !sum.counts.contains_key(**kind))
         .collect();
-    if count >= FULL_COVERAGE_SEEDS && !missing.is_empty() {
+    if !sum.failed.is_empty() {
+        eprintln!("FAILED seeds: {:?}", sum.failed);
+        return ExitCode::FAILURE;
+    }
+    if sum.seeds >= FULL_COVERAGE_SEEDS && !missing.is_empty() {
         eprintln!("no seed triggered these events: {missing:?}");
         return ExitCode::FAILURE;
     }
-    if sum.failed.is_empty() {
-        return ExitCode::SUCCESS;
-    }
-    eprintln!("FAILED seeds: {:?}", sum.failed);
-    ExitCode::FAILURE
+    ExitCode::SUCCESS
 }
 
 /// Runs a seed twice and verifies that the traces are identical.

@@ -1,22 +1,14 @@
 //! Runs seeds in parallel, with one thread per processor.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use sqlrep_env::Lock;
 
-/// Calls `run` for `count` seeds, starting at `first`, on several threads.
-pub(crate) fn each(first: u64, count: u64, run: impl Fn(u64) + Sync) {
-    let next = AtomicU64::new(first);
+/// Calls `run` for each of `seeds`, on several threads.
+pub(crate) fn each(seeds: impl Iterator<Item = u64> + Send, run: impl Fn(u64) + Sync) {
+    let seeds = Lock::new(seeds);
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= first + count {
-                        break;
-                    }
-                    run(seed);
-                }
-            });
+            scope.spawn(|| std::iter::from_fn(|| seeds.lock().next()).for_each(&run));
         }
     });
 }

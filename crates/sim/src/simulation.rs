@@ -7,8 +7,10 @@
 use crate::bucket::Bucket;
 use crate::check;
 use crate::check::restores::Restores;
+use crate::config::SimulationConfig;
 use crate::faults::Faults;
-use crate::machine::{Machine, Milestone, NODES, Phase, ProcessCommand, SimulationConfig, name};
+use crate::hosts::Hosts;
+use crate::machine::{Machine, Milestone, Phase, ProcessCommand, name};
 use crate::random::Random;
 use crate::scratch::host_directory;
 use crate::world::{Stage, World};
@@ -16,7 +18,6 @@ use sqlrep_disk::Loss;
 use sqlrep_node::Mode;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use turmoil::Sim;
 
 /// Simulated time within which every node must serve requests again after the faults end.
 const HEALED_MAX: Duration = Duration::from_secs(60);
@@ -33,7 +34,7 @@ const BACKUP_MAX: Duration = Duration::from_secs(60);
 /// Timeout for the graceful shutdown of a node.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
-const TICK: Duration = Duration::from_millis(1);
+pub(crate) const FIVE_NODES: &str = "clusters of five nodes";
 
 /// The result of a simulation.
 pub struct Report {
@@ -59,21 +60,14 @@ pub fn run(seed: u64) -> Report {
         world.expect_lookahead();
     }
     let (bucket, host) = (Bucket::new(&world), host_directory());
-    let machines: Vec<Machine> = (1..=NODES)
+    let machines: Vec<Machine> = (1..=shape.nodes)
         .map(|number| Machine::new(number, &world, &shape, &bucket, host.path()))
         .collect();
-    let mut sim = network(seed);
-    for machine in &machines {
-        let booted = machine.clone();
-        machine.set_phase(Phase::On);
-        sim.host(name(machine.number), move || {
-            let process = booted.clone();
-            async move {
-                process.run().await;
-                Ok(())
-            }
-        });
+    if shape.nodes == 5 {
+        world.count(FIVE_NODES);
     }
+    machines.iter().for_each(|it| it.set_phase(Phase::On));
+    let sim = Hosts::new(&world, &machines);
     let mut simulation = Simulation {
         faults: Faults::new(&world, &machines, &bucket),
         restores: (world.databases(shape.databases))
@@ -91,25 +85,13 @@ pub fn run(seed: u64) -> Report {
     crate::initial_data::append_to(simulation.report(), seed)
 }
 
-pub(crate) fn network(seed: u64) -> Sim<'static> {
-    turmoil::Builder::new()
-        .rng_seed(seed)
-        .tick_duration(TICK)
-        .simulation_duration(Duration::from_secs(3_600))
-        .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(Duration::from_millis(3))
-        .tcp_capacity(1_024)
-        .enable_random_order()
-        .build()
-}
-
 struct Simulation {
     world: World,
     machines: Vec<Machine>,
     shape: SimulationConfig,
     faults: Faults,
     restores: Vec<Restores>,
-    sim: Sim<'static>,
+    sim: Hosts,
 }
 
 impl Simulation {
@@ -165,16 +147,13 @@ impl Simulation {
 
     fn unfinished_consumers(&self) -> Vec<String> {
         let worlds = self.world.databases(self.shape.databases);
-        worlds.flat_map(|world| world.feed().unfinished()).collect()
+        worlds
+            .flat_map(|world| world.feed().unfinished(self.shape.nodes))
+            .collect()
     }
 
     fn tick(&mut self) {
-        let stepped = self.sim.step();
-        self.world.set_now(self.sim.elapsed());
-        if let Err(error) = stepped {
-            self.world
-                .problem(format_args!("the simulation failed: {error}"));
-        }
+        self.sim.step();
         self.restores.iter_mut().for_each(Restores::step);
     }
 
@@ -265,7 +244,7 @@ impl Simulation {
                     name(machine.number)
                 ));
             }
-            self.sim.crash(name(machine.number));
+            self.sim.crash(machine.number);
             machine.lose(Loss::Everything);
         }
     }

@@ -249,6 +249,7 @@ impl Scenario {
                 timer.clone(),
                 self.world.now(),
                 Arc::default(),
+                Arc::default(),
                 100,
             )),
             entropy: Arc::new(SimulatedEntropy::new(self.random.any())),

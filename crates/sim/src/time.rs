@@ -2,7 +2,7 @@
 
 use sqlrep_env::{Clock, Moment, SimulatedClock, Timer, UnixMillis};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A node's clock. Its wall-clock time is the simulated time plus an offset that persists across
@@ -14,6 +14,7 @@ pub(crate) struct NodeClock {
     rate: u32,
     booted_ms: i64,
     error_ms: Arc<AtomicI64>,
+    suspended_ms: Arc<AtomicU64>,
 }
 
 impl NodeClock {
@@ -22,6 +23,7 @@ impl NodeClock {
         timer: Arc<dyn Timer>,
         booted: Duration,
         error_ms: Arc<AtomicI64>,
+        suspended_ms: Arc<AtomicU64>,
         rate: u32,
     ) -> Self {
         Self {
@@ -31,6 +33,7 @@ impl NodeClock {
             booted_ms: i64::try_from(booted.as_millis())
                 .expect("the simulated time in milliseconds fits in i64"),
             error_ms,
+            suspended_ms,
         }
     }
 }
@@ -41,11 +44,13 @@ impl Clock for NodeClock {
     }
 
     fn continuous(&self) -> Option<Moment> {
-        Some(Moment(self.timer.now() * self.rate / 100))
+        let suspended = Duration::from_millis(self.suspended_ms.load(Ordering::Relaxed));
+        Some(Moment((self.timer.now() + suspended) * self.rate / 100))
     }
 
     fn wall(&self) -> UnixMillis {
         let off_ms = self.booted_ms + self.error_ms.load(Ordering::Relaxed);
-        UnixMillis(self.process.wall().0.saturating_add_signed(off_ms))
+        let ms = self.process.wall().0 + self.suspended_ms.load(Ordering::Relaxed);
+        UnixMillis(ms.saturating_add_signed(off_ms))
     }
 }

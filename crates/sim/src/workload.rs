@@ -48,6 +48,9 @@ pub(crate) fn spawn(
     };
     let has_pages = !shape.file_loads && shape.mode == Mode::Page;
     default.spawn_writers(tasks, CLIENTS);
+    if !shape.file_loads {
+        tasks.spawn(default.client(CLIENTS + 8).probe_failovers());
+    }
     if has_pages {
         let (options, shared) = default.page_options();
         let service = node.page_service(options).expect("the mode is page mode");

@@ -143,13 +143,13 @@ impl World {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the simulated time: the exact time inside a node, and the time of the current tick
-    /// elsewhere.
+    /// Returns the simulated time: the exact time on a turmoil host, and the time of the current
+    /// tick elsewhere.
     pub(crate) fn now(&self) -> Duration {
         turmoil::sim_elapsed().unwrap_or_else(|| self.state().now)
     }
 
-    /// Sets the time that code outside the nodes sees.
+    /// Sets the time that code outside the hosts sees.
     pub(crate) fn set_now(&self, now: Duration) {
         self.state().now = now;
     }
@@ -217,6 +217,10 @@ impl World {
                 "nodes {known} and {node} were both leader in term {term}"
             ));
         }
+    }
+
+    pub(crate) fn has_leader_after(&self, term: u64) -> bool {
+        self.state().leaders.range(term + 1..).next().is_some()
     }
 
     /// Returns whether more than one node has been the leader.

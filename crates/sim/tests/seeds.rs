@@ -108,6 +108,17 @@ fn databases_are_evicted_and_queued_in_statement_mode() {
     assert_limits_are_reached(46, "urgent cuts");
 }
 
+/// Each of these seeds has found the bug that it is listed with.
+const FINDINGS: &[(u64, &str)] = &[(161_565_282, "a stale read after late acknowledgements")];
+
+#[test]
+fn seeds_that_found_a_bug_pass() {
+    for (seed, bug) in FINDINGS {
+        let problems = sqlrep_sim::run(*seed).problems;
+        assert_eq!(problems, Vec::<String>::new(), "seed {seed} ({bug})");
+    }
+}
+
 #[test]
 fn generated_statements_behave_as_in_sqlite() {
     let mut statements = 0;

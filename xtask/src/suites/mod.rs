@@ -263,7 +263,7 @@ const SUITES: &[Suite] = &[
     ]]),
     Suite::new("valgrind", "cargo xtask valgrind")
         .watches(&[SQL, &["crates/replica/src/", "xtask/src/valgrind"]]),
-    Suite::new("sim", "cargo xtask sim --seeds 500").watches(SIMULATION),
+    Suite::new("sim", "cargo xtask sim --minutes 90").watches(SIMULATION),
     Suite::new("differential", "cargo xtask differential --seeds 10000").watches(&[
         SQL,
         &[

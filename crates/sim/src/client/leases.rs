@@ -11,7 +11,6 @@ use sqlrep_page_client::ClientError;
 use sqlrep_pages_wire::{Level, Request, board, shared_pages};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::time::Instant;
 
 /// The counter names for reads without a request, and for pages found in the shared cache.
 pub(crate) const COUNTERS: [&str; 2] = ["reads on a reused pin", "pages in the shared cache"];
@@ -97,12 +96,13 @@ impl Client {
             let operation = Operation::Read { register, level };
             let call = self.record_start(&operation);
             let read = async {
-                let is_valid = |(counter, end)| counter == shared.counter() && Instant::now() < end;
+                let is_valid =
+                    |(counter, end)| counter == shared.counter() && self.world.now() < end;
                 if reusable.is_some_and(is_valid) {
                     self.world.count(COUNTERS[0]);
                 } else {
                     reusable = None;
-                    let end = Instant::now() + board::LEASE * 100 / self.machine.clock_rate();
+                    let end = self.world.now() + board::LEASE * 100 / self.machine.clock_rate();
                     let counter = connection.begin(Level::Linearizable).await?.counter;
                     reusable = (counter != 0).then_some((counter, end));
                     self.use_shared_cache(&mut connection, &shared).await?;

@@ -6,6 +6,7 @@
 //! call then has no result in the history.
 
 mod consumer;
+pub(crate) mod failovers;
 pub(crate) mod forks;
 pub(crate) mod journal;
 pub(crate) mod leases;
@@ -439,8 +440,14 @@ impl Client {
         work: impl Future<Output = T>,
     ) -> T {
         let mut work = Box::pin(work);
-        if let Ok(done) = tokio::time::timeout(limit + GRACE, &mut work).await {
-            return done;
+        let mut left = limit + GRACE;
+        // The time in which the process was stopped doesn't count.
+        while !left.is_zero() {
+            let before = self.machine.stopped_time();
+            if let Ok(done) = tokio::time::timeout(left, &mut work).await {
+                return done;
+            }
+            left = self.machine.stopped_time() - before;
         }
         self.world.problem(format_args!(
             "{}: a {what} with a timeout of {limit:?} had not returned {GRACE:?} after that \

@@ -9,14 +9,15 @@
 //! meanwhile. The other faults therefore usually pause for a rewind and for the first such
 //! partition.
 
-use super::{Action, Faults, isolate};
-use crate::machine::{DiskCopy, NODES, Phase, SimulationConfig, name};
+use super::{Action, Faults};
+use crate::config::SimulationConfig;
+use crate::hosts::Hosts;
+use crate::machine::{DiskCopy, Phase, name};
 use crate::random::Random;
 use crate::world::{SavedWorld, World};
 use sqlrep_disk::Loss;
 use sqlrep_service::Role;
 use std::time::Duration;
-use turmoil::Sim;
 
 const OUTAGE: &str = "store outage";
 const UNRELIABLE: &str = "unreliable store";
@@ -91,7 +92,7 @@ impl Schedule {
 
 impl Faults {
     /// Injects the faults of this module that are due.
-    pub(super) fn step_features(&mut self, sim: &mut Sim<'_>) {
+    pub(super) fn step_features(&mut self, sim: &mut Hosts) {
         let load_began = self.world.take_load_announcement();
         if !self.world.formed() {
             return;
@@ -135,7 +136,7 @@ impl Faults {
     }
 
     /// With a probability of 80%, ends the other faults and suppresses new ones for `duration`.
-    fn pause_other_faults(&mut self, sim: &mut Sim<'_>, duration: Duration) {
+    fn pause_other_faults(&mut self, sim: &mut Hosts, duration: Duration) {
         if self.features.random.chance(80) {
             self.heal(sim);
             self.features.exclusive_until = self.world.now() + duration;
@@ -157,13 +158,13 @@ impl Faults {
     }
 
     /// Injects a fault of the object store and returns its duration.
-    fn inject_store_fault(&mut self, sim: &mut Sim<'_>, kind: &'static str) -> Duration {
+    fn inject_store_fault(&mut self, sim: &mut Hosts, kind: &'static str) -> Duration {
         let random = &self.features.random;
         let duration = random.millis(200, 3_000);
         match kind {
             OUTAGE => {
-                let (one, all) = (1 + random.below(NODES), random.chance(50));
-                for node in (1..=NODES).filter(|node| all || *node == one) {
+                let (one, all) = (1 + random.below(self.nodes()), random.chance(50));
+                for node in (1..=self.nodes()).filter(|node| all || *node == one) {
                     self.bucket.start_outage(node, duration);
                 }
             }
@@ -177,7 +178,7 @@ impl Faults {
 
     /// Isolates the leader from its peers. Usually the leader also loses access to the store for a
     /// while, so that it reopens the backup after its successor has written to it.
-    fn depose_leader(&mut self, sim: &mut Sim<'_>) -> Duration {
+    fn depose_leader(&mut self, sim: &mut Hosts) -> Duration {
         let Some(leader) = self.leader() else {
             return Duration::ZERO;
         };
@@ -197,18 +198,18 @@ impl Faults {
     }
 
     /// Partitions `node` from its peers if it is still the leader.
-    pub(super) fn isolate_leader(&self, sim: &mut Sim<'_>, node: u64) {
+    pub(super) fn isolate_leader(&self, sim: &mut Hosts, node: u64) {
         if self.leader() == Some(node) {
-            isolate(sim, node);
+            self.isolate(sim, node);
             self.report(DEPOSED, &name(node));
         }
     }
 
     /// Isolates the leader while the others continue, so that it must later fetch their events.
-    fn strand(&mut self, sim: &mut Sim<'_>, leader: u64) {
+    fn strand(&mut self, sim: &mut Hosts, leader: u64) {
         self.features.strand_at = None;
         self.pause_other_faults(sim, STRANDED_FOR);
-        isolate(sim, leader);
+        self.isolate(sim, leader);
         self.schedule(STRANDED_FOR, Action::Repair);
         self.report(STRANDED, &name(leader));
     }
@@ -227,15 +228,15 @@ impl Faults {
     }
 
     /// Kills all nodes and boots them again shortly afterwards.
-    fn reboot_all(&mut self, sim: &mut Sim<'_>) {
-        for node in 1..=NODES {
+    fn reboot_all(&mut self, sim: &mut Hosts) {
+        for node in 1..=self.nodes() {
             let loss = self.loss();
             self.kill(sim, node, loss);
             self.schedule(self.features.random.millis(10, 100), Action::Boot(node));
         }
     }
 
-    fn copy_directories(&mut self, sim: &mut Sim<'_>) -> Rewind {
+    fn copy_directories(&mut self, sim: &mut Hosts) -> Rewind {
         let duration = self.features.random.millis(1_000, 3_000);
         self.pause_other_faults(sim, duration);
         self.reboot_all(sim);
@@ -244,7 +245,7 @@ impl Faults {
         Rewind::RestoreAt(self.world.now() + duration, disks, self.world.save())
     }
 
-    fn rewind(&mut self, sim: &mut Sim<'_>, disks: Vec<DiskCopy>, world: SavedWorld) {
+    fn rewind(&mut self, sim: &mut Hosts, disks: Vec<DiskCopy>, world: SavedWorld) {
         let outage = self.features.random.millis(2_000, 5_000);
         self.pause_other_faults(sim, outage);
         self.reboot_all(sim);
@@ -258,7 +259,7 @@ impl Faults {
         self.report(REWIND, "all data directories are replaced by their copies");
         // During an outage, the log may grow past the index that the backup has reached.
         if self.features.random.chance(70) {
-            (1..=NODES).for_each(|node| self.bucket.start_outage(node, outage));
+            (1..=self.nodes()).for_each(|node| self.bucket.start_outage(node, outage));
         }
     }
 }

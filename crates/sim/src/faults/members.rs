@@ -1,14 +1,14 @@
 //! Changes of the membership, which have their own schedule alongside the faults.
 //!
-//! They affect only the machine whose disk may be lost, so the other two always form a quorum. A
+//! They affect only the machine whose disk may be lost, so the others always form a quorum. A
 //! removed node keeps running for a while, and then returns with an empty disk.
 
 use super::Faults;
+use crate::hosts::Hosts;
 use crate::machine::{Phase, ProcessCommand};
 use crate::random::Random;
 use crate::world::World;
 use std::time::Duration;
-use turmoil::Sim;
 
 pub(super) struct Schedule {
     random: Random,
@@ -34,7 +34,7 @@ impl Schedule {
 }
 
 impl Faults {
-    pub(super) fn step_members(&mut self, sim: &mut Sim<'_>) {
+    pub(super) fn step_members(&mut self, sim: &mut Hosts) {
         let (now, machine) = (
             self.world.now(),
             self.machine(self.corruptible_node).clone(),
@@ -58,7 +58,7 @@ impl Faults {
         });
     }
 
-    pub(super) fn replace_removed_node(&mut self, sim: &mut Sim<'_>) {
+    pub(super) fn replace_removed_node(&mut self, sim: &mut Hosts) {
         if std::mem::take(&mut self.members.has_left) {
             self.members.votes = true;
             self.lose_disk(sim);

@@ -6,17 +6,18 @@
 
 pub(crate) mod features;
 mod members;
+pub(crate) mod stalls;
 
 use crate::bucket::Bucket;
 use crate::check::feed::DAMAGED_LOG;
-use crate::machine::{Machine, NODES, Phase, ProcessCommand, name};
+use crate::hosts::Hosts;
+use crate::machine::{Machine, Phase, ProcessCommand, name};
 use crate::random::Random;
 use crate::world::World;
 use sqlrep_disk::{Fault, Loss, Operation};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use turmoil::Sim;
 
 /// The kinds of faults, by their names in the report.
 pub(crate) const KINDS: [&str; 19] = [
@@ -72,6 +73,7 @@ pub(crate) struct Faults {
     bucket: Bucket,
     features: features::Schedule,
     members: members::Schedule,
+    stalls: stalls::Schedule,
 }
 
 impl Faults {
@@ -88,7 +90,7 @@ impl Faults {
         let early = random.chance(20);
         let next = random.millis(0, 2_000);
         let pause_ms = *random.pick(&[600, 1_500, 4_000]);
-        let corruptible_node = 1 + random.below(NODES);
+        let corruptible_node = 1 + random.below(machines[0].shape.nodes);
         world.note(format_args!("faults: {kinds:?}, up to {pause_ms} ms apart"));
         let features = features::Schedule::new(world, &machines[0].shape);
         Self {
@@ -105,7 +107,19 @@ impl Faults {
             disk_lost: false,
             bucket: bucket.clone(),
             members: members::Schedule::new(world, features.has_rewind()),
+            stalls: stalls::Schedule::new(world),
             features,
+        }
+    }
+
+    fn nodes(&self) -> u64 {
+        self.machines[0].shape.nodes
+    }
+
+    /// Partitions `node` from its peers.
+    fn isolate(&self, sim: &Hosts, node: u64) {
+        for other in (1..=self.nodes()).filter(|other| *other != node) {
+            sim.partition(name(node), name(other));
         }
     }
 
@@ -140,7 +154,7 @@ impl Faults {
     }
 
     /// Runs the actions that are due, and injects the next fault if it is due.
-    pub(crate) fn step(&mut self, sim: &mut Sim<'_>) {
+    pub(crate) fn step(&mut self, sim: &mut Hosts) {
         self.reap(sim);
         self.run_due_actions(sim);
         let next = self.next.max(self.features.exclusive_until);
@@ -151,10 +165,11 @@ impl Faults {
         }
         self.step_features(sim);
         self.step_members(sim);
+        self.step_stalls(sim);
     }
 
     /// Runs the scheduled actions that are due.
-    pub(crate) fn run_due_actions(&mut self, sim: &mut Sim<'_>) {
+    pub(crate) fn run_due_actions(&mut self, sim: &mut Hosts) {
         self.bucket.deliver(self.world.now());
         while let Some(first) = self.scheduled.first_entry() {
             if first.key().0 > self.world.now() {
@@ -165,11 +180,11 @@ impl Faults {
         }
     }
 
-    fn run_action(&mut self, sim: &mut Sim<'_>, what: Action) {
+    fn run_action(&mut self, sim: &mut Hosts, what: Action) {
         match what {
             Action::Boot(node) => {
                 if self.machine(node).phase() == Phase::Off {
-                    sim.bounce(name(node));
+                    sim.boot(node);
                     self.machine(node).set_phase(Phase::On);
                 }
             }
@@ -193,8 +208,8 @@ impl Faults {
         }
     }
 
-    fn repair(&self, sim: &mut Sim<'_>) {
-        for (one, other) in pairs() {
+    fn repair(&self, sim: &mut Hosts) {
+        for (one, other) in pairs(self.nodes()) {
             sim.release(name(one), name(other));
             sim.repair(name(one), name(other));
         }
@@ -202,8 +217,8 @@ impl Faults {
     }
 
     /// Kills the processes that have failed or stopped, and those whose disk has crashed.
-    pub(crate) fn reap(&mut self, sim: &mut Sim<'_>) {
-        for node in 1..=NODES {
+    pub(crate) fn reap(&mut self, sim: &mut Hosts) {
+        for node in 1..=self.nodes() {
             let machine = self.machine(node).clone();
             let dead = machine.phase() != Phase::Off && machine.disk().is_dead();
             match machine.phase() {
@@ -238,17 +253,17 @@ impl Faults {
     }
 
     /// Kills a process. In half of the cases, its peers do not see its connections close.
-    fn kill(&mut self, sim: &mut Sim<'_>, node: u64, loss: Loss) {
+    fn kill(&mut self, sim: &mut Hosts, node: u64, loss: Loss) {
         let machine = self.machine(node).clone();
         if machine.phase() == Phase::Off {
             return;
         }
         let silent = self.random.chance(50);
-        let others = || (1..=NODES).filter(move |other| *other != node);
+        let others = || (1..=self.nodes()).filter(move |other| *other != node);
         if silent {
             others().for_each(|other| sim.partition_oneway(name(node), name(other)));
         }
-        sim.crash(name(node));
+        sim.crash(node);
         machine.lose(loss);
         if silent {
             others().for_each(|other| sim.repair_oneway(name(node), name(other)));
@@ -262,7 +277,7 @@ impl Faults {
         self.boot_later(node);
     }
 
-    fn inject_fault(&mut self, sim: &mut Sim<'_>, kind: &'static str) {
+    fn inject_fault(&mut self, sim: &mut Hosts, kind: &'static str) {
         let Some(node) = self.any_node() else {
             return;
         };
@@ -271,7 +286,7 @@ impl Faults {
             "lost disk" => return self.lose_disk(sim),
             _ => {}
         }
-        let other = 1 + (node + self.random.below(NODES - 1)) % NODES;
+        let other = 1 + (node + self.random.below(self.nodes() - 1)) % self.nodes();
         self.world.note(format_args!("{kind} {node} {other}"));
         self.world.count(kind);
         let duration = *self.random.pick(&[200, 1_000, 5_000]);
@@ -282,7 +297,7 @@ impl Faults {
                 self.schedule(duration, Action::Repair);
             }
             "isolation" => {
-                isolate(sim, node);
+                self.isolate(sim, node);
                 self.schedule(duration, Action::Repair);
             }
             "one-way partition" => {
@@ -295,7 +310,7 @@ impl Faults {
             }
             "paused node" => {
                 // The node's clients keep running, as applications do while their node is frozen.
-                let others = (1..=NODES).filter(|other| *other != node);
+                let others = (1..=self.nodes()).filter(|other| *other != node);
                 others.for_each(|other| sim.hold(name(node), name(other)));
                 self.schedule(duration, Action::Repair);
             }
@@ -311,7 +326,7 @@ impl Faults {
 
     /// Leaves each disk another amount of space, so that the same writes fill them in turn.
     fn fill_all_disks(&mut self) {
-        for node in 1..=NODES {
+        for node in 1..=self.nodes() {
             let free = *self.random.pick(&[0, 16 << 10, 128 << 10, 1 << 20]);
             self.machine(node).disk().set_free_bytes(Some(free));
             self.schedule(
@@ -322,8 +337,8 @@ impl Faults {
     }
 
     /// Slows all disks for longer than the election takes.
-    fn fail_over_on_slow_disks(&mut self, sim: &mut Sim<'_>) {
-        for node in 1..=NODES {
+    fn fail_over_on_slow_disks(&mut self, sim: &mut Hosts) {
+        for node in 1..=self.nodes() {
             let slow_us = *self.random.pick(&[150_000, 300_000, 600_000]);
             self.machine(node).slow_us.store(slow_us, Ordering::Relaxed);
             self.schedule(
@@ -338,13 +353,7 @@ impl Faults {
         }
     }
 
-    fn inject_machine_fault(
-        &mut self,
-        sim: &mut Sim<'_>,
-        kind: &str,
-        node: u64,
-        duration: Duration,
-    ) {
+    fn inject_machine_fault(&mut self, sim: &mut Hosts, kind: &str, node: u64, duration: Duration) {
         let machine = self.machine(node).clone();
         match kind {
             "kill" => self.kill(sim, node, Loss::Nothing),
@@ -353,7 +362,7 @@ impl Faults {
                 self.kill(sim, node, loss);
             }
             "power loss on all nodes" => {
-                for node in 1..=NODES {
+                for node in 1..=self.nodes() {
                     let loss = self.loss();
                     self.kill(sim, node, loss);
                 }
@@ -415,7 +424,7 @@ impl Faults {
 
     /// Replaces a disk with an empty one. This happens at most once and only after the cluster has
     /// formed, because losing two of three disks loses the quorum.
-    fn lose_disk(&mut self, sim: &mut Sim<'_>) {
+    fn lose_disk(&mut self, sim: &mut Hosts) {
         if self.disk_lost || !self.world.formed() {
             return;
         }
@@ -460,13 +469,14 @@ impl Faults {
     }
 
     /// Ends all faults and boots the machines that are down.
-    pub(crate) fn heal(&mut self, sim: &mut Sim<'_>) {
+    pub(crate) fn heal(&mut self, sim: &mut Hosts) {
         self.replace_removed_node(sim);
         self.scheduled.clear();
         self.bucket.heal();
+        sim.end_stalls();
         self.repair(sim);
         sim.set_max_message_latency(Duration::from_millis(3));
-        for node in 1..=NODES {
+        for node in 1..=self.nodes() {
             let machine = self.machine(node).clone();
             machine.disk().heal();
             machine.slow_us.store(0, Ordering::Relaxed);
@@ -479,19 +489,12 @@ impl Faults {
 
     /// Like [`step`](Self::step), but injects no new faults. Processes that exit are still
     /// restarted.
-    pub(crate) fn step_without_faults(&mut self, sim: &mut Sim<'_>) {
+    pub(crate) fn step_without_faults(&mut self, sim: &mut Hosts) {
         self.reap(sim);
         self.run_due_actions(sim);
     }
 }
 
-/// Partitions `node` from its peers.
-fn isolate(sim: &Sim<'_>, node: u64) {
-    for other in (1..=NODES).filter(|other| *other != node) {
-        sim.partition(name(node), name(other));
-    }
-}
-
-fn pairs() -> impl Iterator<Item = (u64, u64)> {
-    (1..=NODES).flat_map(|one| (one + 1..=NODES).map(move |other| (one, other)))
+fn pairs(nodes: u64) -> impl Iterator<Item = (u64, u64)> {
+    (1..=nodes).flat_map(move |one| (one + 1..=nodes).map(move |other| (one, other)))
 }

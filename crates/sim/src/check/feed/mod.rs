@@ -13,7 +13,6 @@ pub(crate) use consumer::{Consumer, DatabaseCopy};
 
 use super::files::FROM_SNAPSHOT;
 use crate::history::{Call, Operation};
-use crate::machine::NODES;
 use crate::random::Random;
 use crate::world::World;
 use sqlrep_changes::{ChangeLog, Event, GapReason, Position, Record, Transaction, Value};
@@ -230,8 +229,8 @@ impl Ledger {
     }
 
     /// Returns the nodes and consumers that haven't completed their final reads.
-    pub(crate) fn unfinished(&self) -> Vec<String> {
-        let nodes = (1..=NODES).filter(|node| !self.audited.contains(node));
+    pub(crate) fn unfinished(&self, nodes: u64) -> Vec<String> {
+        let nodes = (1..=nodes).filter(|node| !self.audited.contains(node));
         let consumers = (0..CONSUMERS).filter(|number| !self.consumers[*number].is_finished);
         let consumers = consumers.map(|number| format!("consumer {number}"));
         nodes.map(crate::machine::name).chain(consumers).collect()
