@@ -42,6 +42,10 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> TaskResult<()> {
         tests.env(name, program);
     }
     run_command("the upgrade tests", &mut tests)?;
+    // Cargo builds no example for a test that is selected by name.
+    let mut build = cargo(root);
+    build.args(["build", "--locked", "--example", "released"]);
+    run_command("building the examples of earlier releases", &mut build)?;
     let mut programs = cargo(root);
     programs
         .args(["test", "--locked", "--test", "examples"])
