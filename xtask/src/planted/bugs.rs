@@ -30,7 +30,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-pub(super) const BUGS: [(&str, Test); 55] = [
+pub(super) const BUGS: [(&str, Test); 57] = [
     (
         "chain-cached",
         within(
@@ -401,6 +401,22 @@ pub(super) const BUGS: [(&str, Test); 55] = [
             "sqlrep-core",
             "cluster",
             "writes::queued_batch_runs_after_all_parts",
+        ),
+    ),
+    (
+        "repair-without-a-reset-point",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::divergence::statement::a_repair_includes_the_last_write",
+        ),
+    ),
+    (
+        "late-acknowledgement",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "proof::late_acknowledgements_confirm_no_read_of_a_deposed_leader",
         ),
     ),
     (
