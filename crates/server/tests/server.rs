@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn options(directory: &Path) -> ServerOptions {
-    sqlrep_core::memory::exit_at_task_panics(&[]);
+    sqlrep_core::memory::exit_at_task_panics();
     let mut options = ServerOptions::new(directory.join("data"));
     options.node.mode = Some(Mode::Page);
     options.node.profile = Profile::Fast;

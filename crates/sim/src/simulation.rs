@@ -53,7 +53,8 @@ pub struct Report {
 /// Runs the simulation of `seed`.
 #[must_use]
 pub fn run(seed: u64) -> Report {
-    sqlrep_core::memory::exit_at_task_panics(&[crate::EXPECTED_PANIC]);
+    sqlrep_core::memory::exit_at_task_panics();
+    sqlrep_core::memory::expect_task_panic(crate::EXPECTED_PANIC);
     let world = World::new(seed);
     let shape = SimulationConfig::generate(seed);
     if shape.databases > 1 && shape.mode == Mode::Statement {

@@ -18,7 +18,7 @@ mod timer;
 pub use log::MemoryLog;
 pub use network::{ChannelTransport, MemoryNetwork};
 #[doc(hidden)]
-pub use panics::exit_at_task_panics;
+pub use panics::{exit_at_task_panics, expect_task_panic};
 pub use snapshot::MemorySnapshot;
 pub use state::MemoryState;
 pub use timer::RuntimeTimer;

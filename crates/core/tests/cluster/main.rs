@@ -133,8 +133,7 @@ impl Cluster {
 
     /// Starts `size` members without a cluster.
     pub(crate) async fn unformed(size: u64, style: Style, settings: Settings, seed: u64) -> Self {
-        // `outdated` provokes this debug assertion of openraft.
-        sqlrep_core::memory::exit_at_task_panics(&["follower log reversion"]);
+        sqlrep_core::memory::exit_at_task_panics();
         let mut cluster = Self {
             network: MemoryNetwork::default(),
             settings,

@@ -17,6 +17,8 @@ async fn only_a_member_that_lost_acknowledged_entries_is_outdated() {
     .await;
     tokio::time::sleep(SECOND).await;
     lab.kill(3).await;
+    // The leader's openraft asserts in debug builds that this doesn't happen.
+    sqlrep_core::memory::expect_task_panic("follower log reversion");
     lab.traits.get_mut(&3).unwrap().log = FaultyLog::default();
     lab.boot(3).await;
     until("it is outdated", || lab.node(3).member.status().is_outdated).await;

@@ -23,13 +23,8 @@ use tokio::time::{Instant, sleep};
 /// Size of a log segment. Zero-filling segments of the default size would dominate the run time.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// Tolerates only the panic that `simulated::internal_error` provokes.
-fn watch_for_panics() {
-    sqlrep_core::memory::exit_at_task_panics(&["so the savepoint is open"]);
-}
-
 fn small_segments(options: &mut NodeOptions) {
-    watch_for_panics();
+    sqlrep_core::memory::exit_at_task_panics();
     options.log_segment_bytes = SEGMENT_BYTES;
 }
 

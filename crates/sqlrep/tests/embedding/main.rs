@@ -23,7 +23,7 @@ struct Single {
 }
 
 async fn single(configure: impl FnOnce(Builder) -> Builder) -> Single {
-    sqlrep_core::memory::exit_at_task_panics(&[]);
+    sqlrep_core::memory::exit_at_task_panics();
     let data = tempfile::tempdir().unwrap();
     let node = configure(Node::builder(data.path())).start().await.unwrap();
     let db = node.database();

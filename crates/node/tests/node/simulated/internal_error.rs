@@ -28,6 +28,7 @@ async fn count(node: &Node) -> i64 {
 }
 
 fn internal_error_on_every_node_stops_no_node() {
+    sqlrep_core::memory::expect_task_panic("so the savepoint is open");
     simulated(async || {
         let mut world = World::new(36);
         world.rules_max = Rules::V1;

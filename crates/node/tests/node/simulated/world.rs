@@ -170,7 +170,7 @@ pub(crate) async fn rows(node: &Node, sql: &str, level: ReadLevel) -> Option<Vec
 }
 
 pub(crate) fn simulated<T>(test: impl AsyncFnOnce() -> T) -> T {
-    crate::watch_for_panics();
+    sqlrep_core::memory::exit_at_task_panics();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
