@@ -9,6 +9,7 @@
 //!
 //! Invariant: a request gets a new key only if it can never be executed under its previous key.
 
+use super::counts::Counted;
 use crate::body_memory::BodyMemory;
 use sqlrep_core::{IdempotencyKey, LogIndex, Retry, WriteError};
 use sqlrep_service::Executed;
@@ -25,6 +26,8 @@ const LEADER_FAILURES_MAX: u32 = 25;
 pub(crate) struct Queued {
     /// The sequence number, which the queue assigns.
     pub(crate) number: u64,
+    /// Set by the queue once it has accepted the request.
+    pub(crate) counted: Option<Counted>,
     pub(crate) request: Request,
     /// The client's `Idempotency-Key`.
     pub(crate) key: Option<IdempotencyKey>,

@@ -11,11 +11,13 @@
 //! down gracefully writes its queue first, and a node that is killed loses it.
 
 mod batch;
+mod counts;
 
 pub(crate) use batch::Queued;
 
 use crate::QueueOptions;
 use batch::{Batch, Completion};
+use counts::{Counted, Counts};
 use serde_json::{Value, json};
 use sqlrep_core::{DatabaseId, LogIndex, WriteError};
 use sqlrep_env::{Backoff, Lock};
@@ -24,7 +26,7 @@ use sqlrep_service::{Admin, Database};
 use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -57,12 +59,6 @@ struct State {
     lanes: BTreeMap<LaneKey, mpsc::Sender<Queued>>,
     tasks: JoinSet<()>,
     is_closed: bool,
-}
-
-#[derive(Default)]
-struct Counts {
-    waiting: AtomicU64,
-    failed: AtomicU64,
 }
 
 /// A node's write queue.
@@ -116,7 +112,6 @@ impl Queue {
             database: database.sql.clone(),
             admin: admin.clone(),
             options: self.options.clone(),
-            counts: self.counts.clone(),
             name: self.name,
             committed: LogIndex::default(),
             lane: (key, Arc::downgrade(&self.state)),
@@ -142,7 +137,7 @@ impl Queue {
         let mut next = self.next.lock();
         *next += 1;
         queued.number = *next;
-        self.counts.waiting.fetch_add(1, Ordering::Relaxed);
+        queued.counted = Some(Counted::new(self.counts.clone()));
         slot.send(queued);
         Ok(*next)
     }
@@ -182,7 +177,6 @@ struct Writer {
     database: Arc<dyn Database>,
     admin: Arc<dyn Admin>,
     options: QueueOptions,
-    counts: Arc<Counts>,
     name: u64,
     /// Index of the newest entry that this queue has written. The node may not have applied it yet.
     committed: LogIndex,
@@ -254,7 +248,7 @@ impl Writer {
         let mut backoff = BACKOFF;
         loop {
             while let Some((queued, result)) = batch.pop_finished() {
-                self.report(queued, result);
+                Self::report(queued, result);
             }
             let (writes, listed) = batch.next_attempt();
             if writes.is_empty() {
@@ -285,7 +279,7 @@ impl Writer {
     }
 
     /// Logs and counts failures, which a client without `wait` never sees.
-    fn report(&self, queued: Queued, result: Result<Completion, WriteError>) {
+    fn report(queued: Queued, result: Result<Completion, WriteError>) {
         let number = queued.number;
         let failures = match &result {
             Ok(Completion { errors, .. }) => {
@@ -300,8 +294,9 @@ impl Writer {
                 1
             }
         };
-        self.counts.failed.fetch_add(failures, Ordering::Relaxed);
-        self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
+        if let Some(counted) = queued.counted {
+            counted.finish(failures);
+        }
         drop(queued.listing);
         if let Some(done) = queued.done {
             // The client may have timed out.

@@ -46,6 +46,7 @@ pub(crate) async fn accept(
     let (done, written) = oneshot::channel();
     let queued = Queued {
         number: 0,
+        counted: None,
         listing: (!request.statements.is_empty())
             .then(|| database.list_queued(&request))
             .flatten(),

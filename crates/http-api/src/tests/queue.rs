@@ -214,3 +214,28 @@ async fn a_request_that_the_leader_always_fails_on_does_not_block_the_queue() {
     assert_eq!(response.header("x-sqlrep-outcome"), Some("committed"));
     assert_eq!(attempts(&api).0[24..], ["A", "B"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_fails_the_queued_writes_of_its_moment_and_no_later_ones() {
+    let api = Mock::new().serve();
+    // The mock panics at each write while its script is poisoned.
+    let poison = || {
+        let _script = api.mock.script.lock();
+        panic!("on purpose");
+    };
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(poison)).unwrap_err();
+    api.post("/db/execute?queue", r#"["INSERT 1"]"#).await;
+    let response = api.post("/db/execute?queue&wait", r#"["INSERT 2"]"#).await;
+    assert_eq!(response.header("x-sqlrep-outcome"), Some("unknown"));
+
+    api.mock.script.clear_poison();
+    api.mock.take_calls();
+    let response = api.post("/db/execute?queue&wait", r#"["INSERT 3"]"#).await;
+    assert_eq!(response.header("x-sqlrep-outcome"), Some("committed"));
+    assert_eq!(statements(&api.calls()), [["INSERT 3"]]);
+    let metrics = api.get("/metrics").await.body;
+    for line in ["failures_total 2", "waiting_requests 0"] {
+        let line = format!("\nsqlrep_queue_{line}\n");
+        assert!(metrics.contains(&line), "no {line} in {metrics}");
+    }
+}
