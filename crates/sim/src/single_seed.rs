@@ -2,16 +2,25 @@
 
 use sqlrep_sim::Report;
 use std::process::ExitCode;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 
 /// Number of trace lines that are printed on failure.
 const SHOWN: usize = 60;
 
+/// Real time after which a seed counts as hung. A seed needs seconds, but may have a low priority.
+const TIME_MAX: Duration = Duration::from_secs(3600);
+
 /// Runs a seed, and prints any violations and a summary line.
 pub(crate) fn run(seed: u64, trace: bool) -> ExitCode {
     log();
     stop_at_panics();
-    let report = sqlrep_sim::run(seed);
+    let give_up = || {
+        eprintln!("seed {seed}: no result after {TIME_MAX:?}; a task may loop or block its thread");
+        std::process::exit(1);
+    };
+    let report = with_alarm(TIME_MAX, give_up, || sqlrep_sim::run(seed));
     let failed = !report.problems.is_empty();
     if trace {
         report.trace.iter().for_each(|line| println!("{line}"));
@@ -26,6 +35,19 @@ pub(crate) fn run(seed: u64, trace: bool) -> ExitCode {
     }
     println!("{}", summary(seed, &report));
     ExitCode::from(u8::from(failed))
+}
+
+/// Runs `work`, and calls `alarm` on another thread if that takes longer than `limit`.
+fn with_alarm<T>(limit: Duration, alarm: impl FnOnce() + Send, work: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        let (_is_running, ended) = sync_channel::<()>(0);
+        scope.spawn(move || {
+            if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+                alarm();
+            }
+        });
+        work()
+    })
 }
 
 /// Formats the summary line: `seed 7: 812 acknowledged, 21.4 s, trace 0123456789abcdef; kill 3, …`.
@@ -66,4 +88,20 @@ fn stop_at_panics() {
         usual(panic);
         std::process::exit(101);
     }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_work_that_hangs_raises_the_alarm() {
+        assert_eq!(with_alarm(TIME_MAX, || panic!("a false alarm"), || 7), 7);
+        let (raise, raised) = sync_channel(0);
+        let alarm = move || raise.send("hung").unwrap();
+        assert_eq!(
+            with_alarm(Duration::ZERO, alarm, || raised.recv()),
+            Ok("hung")
+        );
+    }
 }
