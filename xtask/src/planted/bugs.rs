@@ -30,7 +30,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-pub(super) const BUGS: [(&str, Test); 57] = [
+pub(super) const BUGS: [(&str, Test); 60] = [
     (
         "chain-cached",
         within(
@@ -45,6 +45,22 @@ pub(super) const BUGS: [(&str, Test); 57] = [
             "sqlrep-extension",
             "extension",
             "chains::every_commit_shares_the_fate_of_its_predecessor",
+        ),
+    ),
+    (
+        "websocket-of-a-removed-user",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::removed_users::a_removal_closes_a_websocket_whose_request_waits_for_a_leader",
+        ),
+    ),
+    (
+        "upload-in-a-later-term",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::pages::cancellation::page::an_upload_keeps_its_turn_if_its_leader_is_elected_again",
         ),
     ),
     (
@@ -409,6 +425,14 @@ pub(super) const BUGS: [(&str, Test); 57] = [
             "sqlrep-node",
             "node",
             "simulated::divergence::statement::a_repair_includes_the_last_write",
+        ),
+    ),
+    (
+        "snapshot-acknowledged-before-a-sync",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "snapshots::a_redundant_snapshot_is_acknowledged_only_once_its_entries_are_synced",
         ),
     ),
     (

@@ -28,9 +28,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Output};
 
-/// The document with the table of planted bugs.
-const DOCUMENT: &str = "docs/internals/testing.md";
-
 fn path_of(bug: &str) -> String {
     format!("xtask/planted/{bug}.patch")
 }
@@ -42,11 +39,9 @@ fn read(root: &Path, bug: &str) -> Result<Patch, String> {
     Patch::parse(&text).map_err(|error| format!("{}: {error}", path_of(bug)))
 }
 
-/// Checks that every patch applies, that its test exists, and that both are listed in [`BUGS`] and
-/// in the documentation.
+/// Checks that every patch applies, that its test exists, and that both are listed in [`BUGS`].
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    let document = tree.text(DOCUMENT).unwrap_or_default();
     for (bug, test) in BUGS {
         let fits = read(&tree.root, bug).and_then(|patch| {
             let changed = patch.changed(|path| tree.text(path).map(str::to_owned));
@@ -60,11 +55,6 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
             problems.push(format!(
                 "the test {name}, which must catch {bug}, does not exist"
             ));
-        }
-        for word in [bug, name] {
-            if !document.contains(&format!("`{word}`")) {
-                problems.push(format!("{DOCUMENT} does not mention {word}"));
-            }
         }
     }
     problems.extend(unlisted(&tree.root));

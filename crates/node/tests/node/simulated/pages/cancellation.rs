@@ -1,10 +1,11 @@
 //! A client that disappears, or a connection between nodes that is reset, at each step of a
 //! transaction. The steps are found by sweeping over the time of the fault.
 
+use super::faults::mount_all;
 use super::*;
 use crate::simulated::mode::test_in_mode;
 use crate::simulated::sessions::query_integer;
-use crate::simulated::world::{simulated, write};
+use crate::simulated::world::{LIMIT, simulated, write};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_core::{FrameReceiver, Lane, Link, NodeId, Peer, Transport, TransportError};
@@ -23,6 +24,8 @@ enum Fault {
     ResetAfter(u32),
     /// The next frame is handled after the one that follows it, as their tasks may be.
     Swap,
+    /// Every frame with a part of a large commit takes 200 ms.
+    SlowUpload,
 }
 
 thread_local! {
@@ -49,6 +52,12 @@ impl FrameReceiver for FaultyReceiver {
             Some(Fault::Swap) => {
                 self.overtaken = frame;
                 return self.receiver.receive().await;
+            }
+            Some(Fault::SlowUpload) => {
+                FAULT.set(Some(Fault::SlowUpload));
+                if frame.as_ref().is_some_and(|frame| frame.len() > 1 << 20) {
+                    sleep(200 * MS).await;
+                }
             }
             None => {}
         }
@@ -88,14 +97,13 @@ impl Transport for FaultyTransport {
     }
 }
 
-async fn start_faulty() -> (Vec<Node>, usize, usize) {
-    let mut world = World::new(240);
+async fn start_faulty(world: &mut World) -> (Vec<Node>, usize, usize) {
     world.configure = |_, options| {
         if let Net::Links(links) = &mut options.surroundings.as_mut().unwrap().network {
             *links = Arc::new(FaultyTransport(links.clone()));
         }
     };
-    let started = start(&mut world).await;
+    let started = start(world).await;
     world.network.set_latency(2 * MS);
     sleep(SECOND).await;
     started
@@ -144,7 +152,7 @@ async fn cancel_after(service: &PageService, time: Duration, aborts: bool) -> bo
 /// A connection ends when its client closes it, or when its task is dropped, as after a panic.
 fn no_hold_outlives_its_connection() {
     simulated(async || {
-        let (nodes, leader, follower) = start_faulty().await;
+        let (nodes, leader, follower) = start_faulty(&mut World::new(240)).await;
         for (at, chains) in [
             (leader, false),
             (leader, true),
@@ -166,7 +174,7 @@ fn no_hold_outlives_its_connection() {
 
 fn a_release_that_is_early_or_lost_still_ends_the_hold() {
     simulated(async || {
-        let (nodes, leader, follower) = start_faulty().await;
+        let (nodes, leader, follower) = start_faulty(&mut World::new(240)).await;
         for fault in [Fault::Swap, Fault::ResetAfter(2)] {
             let mut client = connect(&nodes[follower]).await;
             FAULT.set(Some(fault));
@@ -186,7 +194,7 @@ fn a_release_that_is_early_or_lost_still_ends_the_hold() {
 /// The commit takes two calls, and a rival would get the writer in any gap between two holds.
 fn a_commit_keeps_its_turn_whichever_frame_is_lost() {
     simulated(async || {
-        let (nodes, leader, follower) = start_faulty().await;
+        let (nodes, leader, follower) = start_faulty(&mut World::new(240)).await;
         let mut client = connect(&nodes[follower]).await;
         for frames in 0..4 {
             let sql = format!(
@@ -207,8 +215,34 @@ fn a_commit_keeps_its_turn_whichever_frame_is_lost() {
     });
 }
 
+/// The client's node never learns of the leader in between, so all its calls go to the same node.
+fn an_upload_keeps_its_turn_if_its_leader_is_elected_again() {
+    simulated(async || {
+        let mut world = World::new(240);
+        let (nodes, leader, follower) = start_faulty(&mut world).await;
+        mount_all(&nodes);
+        let [leader, local, third] = [leader, follower, (follower + 1) % 3].map(|at| &nodes[at]);
+        let mut client = connect(local).await;
+        let sql = format!("{INCREMENT}; UPDATE t SET x = printf('%.24000000c', 'x') WHERE id = 2");
+        let change = prepare(&mut client, &sql).await;
+        world.network.cut(local.id(), third.id());
+        FAULT.set(Some(Fault::SlowUpload));
+        let rival = async {
+            for (from, to) in [(leader, third), (third, leader)] {
+                from.admin().step_down(Some(to.id()), LIMIT).await.unwrap();
+            }
+            assert_eq!(query_integer(leader, COUNTER).await, 10);
+            write(leader, INCREMENT.to_owned()).await;
+        };
+        let ((), committed) = tokio::join!(rival, client.commit(&change, new_key()));
+        committed.unwrap();
+        assert_eq!(query_integer(leader, COUNTER).await, 12);
+    });
+}
+
 test_in_mode!(page, Page:
     no_hold_outlives_its_connection,
     a_release_that_is_early_or_lost_still_ends_the_hold,
     a_commit_keeps_its_turn_whichever_frame_is_lost,
+    an_upload_keeps_its_turn_if_its_leader_is_elected_again,
 );
