@@ -83,6 +83,8 @@ pub use node::Node;
 pub use node::{MountedDatabase, NamedMounts};
 #[doc(hidden)]
 pub use options::JoinAuthorizer as Door;
+#[doc(hidden)]
+pub use options::OwnSockets;
 pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
 pub use session::SESSIONS_MAX;
 pub use settings::{ClusterSettings, Difference};

@@ -118,6 +118,17 @@ impl fmt::Debug for Platform {
     }
 }
 
+/// The application's own sockets.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct OwnSockets(pub Arc<dyn Sockets>);
+
+impl fmt::Debug for OwnSockets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OwnSockets")
+    }
+}
+
 /// Authenticates and authorizes joining nodes in clusters that do not use certificates for this
 /// purpose.
 #[async_trait]
@@ -318,6 +329,9 @@ pub struct NodeOptions {
     pub clock: Option<Arc<dyn Clock>>,
     /// A replacement for the host's disk, network and clock. Defaults to `None`.
     pub surroundings: Option<Platform>,
+    /// A replacement for TCP. It is ignored if `surroundings` is set.
+    #[doc(hidden)]
+    pub sockets: Option<OwnSockets>,
     /// The host directory in which the `surroundings` disk stores `tmp/scratch-*`. SQLite opens
     /// these files by path, so if `surroundings` is set, this directory is required to load a file
     /// or a long SQL script.
@@ -399,6 +413,7 @@ impl NodeOptions {
             backup_takeover: Vec::new(),
             clock: None,
             surroundings: None,
+            sockets: None,
             scratch_directory: None,
         }
     }

@@ -1,7 +1,7 @@
 //! Contact with other nodes before this node starts, to agree on the data to start from.
 
 use crate::directory::Identity;
-use crate::{Mode, Net, NodeError, NodeOptions};
+use crate::{Mode, Net, NodeError, NodeOptions, OwnSockets};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_transport_tcp::{Capabilities, Listener, Options, Sockets, TlsSockets, system_sockets};
 use std::sync::Arc;
@@ -81,8 +81,9 @@ const ADDRESS_RELEASE_MAX: Duration = Duration::from_millis(500);
 pub(crate) async fn bind(
     options: &NodeOptions,
 ) -> Result<(Arc<dyn Sockets>, Box<dyn Listener>), NodeError> {
-    let sockets = match options.surroundings.as_ref().map(|own| &own.network) {
-        Some(Net::Sockets(sockets)) => sockets.clone(),
+    let network = options.surroundings.as_ref().map(|own| &own.network);
+    let sockets = match (network, &options.sockets) {
+        (Some(Net::Sockets(sockets)), _) | (None, Some(OwnSockets(sockets))) => sockets.clone(),
         _ => system_sockets(&Options::default()),
     };
     let sockets: Arc<dyn Sockets> = match &options.tls {

@@ -3,11 +3,12 @@
 use crate::Pending;
 use crate::error::{Error, Result};
 use crate::host::Host;
+use crate::net::Sockets;
 use crate::node::Node;
 use crate::types::{ToSql, ValueRef, convert};
 use sqlrep_access::{Acceptor, Connector, Identity, Trust};
 use sqlrep_core::NodeId;
-use sqlrep_node::{LinkTls, NodeOptions};
+use sqlrep_node::{LinkTls, NodeOptions, OwnSockets};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -76,6 +77,13 @@ impl Builder {
     /// Sets the `host:port` at which other nodes reach this node, if it listens on another address.
     pub fn advertised_raft_address(mut self, address: impl Into<String>) -> Self {
         self.options.raft_advertised = Some(address.into());
+        self
+    }
+
+    /// Connects the nodes through `sockets` instead of TCP. Their addresses can then be any text
+    /// that `sockets` understands, and [`raft_address`](Self::raft_address) is required.
+    pub fn sockets(mut self, sockets: impl Sockets + 'static) -> Self {
+        self.options.sockets = Some(OwnSockets(Arc::new(sockets)));
         self
     }
 
@@ -170,6 +178,14 @@ impl Builder {
         }
         if !self.options.voter && self.options.join.is_empty() {
             return Err(Error::node("read_replica requires join"));
+        }
+        if self.options.sockets.is_some() {
+            let address = &self.options.raft_address;
+            if address.ends_with(":0") {
+                return Err(Error::node("sockets requires a fixed raft_address"));
+            }
+            // A listener can report only an IP address.
+            self.options.raft_advertised.get_or_insert(address.clone());
         }
         let secret = self
             .secret

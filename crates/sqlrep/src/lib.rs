@@ -17,6 +17,7 @@ mod database;
 mod error;
 mod host;
 mod named;
+pub mod net;
 mod node;
 mod params;
 mod restrictions;
