@@ -11,14 +11,26 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Layout {
     /// The crate's directory in `crates/`.
     name: &'static str,
-    /// The levels of the top-level modules. Every directory needs one. The files that aren't listed
-    /// are below all levels, and may use each other.
+    /// The levels of the top-level modules. If there are any, every directory needs one. The files
+    /// that aren't listed are below all levels, and may use each other.
     levels: &'static [(&'static str, u32)],
     /// Whether the files on one level may import each other in a cycle.
     allows_cycles: bool,
 }
 
-const LAYOUTS: &[Layout] = &[CORE, NODE, HTTP_API, SERVER];
+const LAYOUTS: &[Layout] = &[CORE, NODE, HTTP_API, SERVER, WAL_SM, TRANSPORT_TCP];
+
+const WAL_SM: Layout = Layout {
+    name: "wal-sm",
+    levels: &[],
+    allows_cycles: false,
+};
+
+const TRANSPORT_TCP: Layout = Layout {
+    name: "transport-tcp",
+    levels: &[],
+    allows_cycles: false,
+};
 
 const SERVER: Layout = Layout {
     name: "server",
@@ -126,7 +138,7 @@ impl Layout {
         for (module, path) in imports.files() {
             let used = imports.used_by(module);
             if let Some(own) = module.first() {
-                if module.len() > 1 && self.level(own).is_none() {
+                if module.len() > 1 && !self.levels.is_empty() && self.level(own).is_none() {
                     problems.insert(format!("{path} is in {own}, which has no level"));
                 }
                 let exported = imports.exported_by(module);

@@ -65,6 +65,7 @@ mod options;
 mod rendezvous;
 mod resolve;
 mod self_connect;
+mod shared;
 mod sockets;
 mod transport;
 mod validate;

@@ -6,8 +6,8 @@
 
 use crate::handshake::{self, Failure};
 use crate::hello::{Decision, Hello};
+use crate::shared::{Arrival, Shared, wait_for_close, warn_if_engines_differ, with_timeout};
 use crate::sockets::{Halves, Listener};
-use crate::transport::{Arrival, Shared, wait_for_close, warn_if_engines_differ, with_timeout};
 use sqlrep_core::TransportError;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -15,8 +15,8 @@
 use crate::handshake::{self, Failure};
 use crate::hello::{self, Decision, Hello, HelloResponse, NodeInfo};
 use crate::listen::ACCEPT_RETRY_DELAY;
+use crate::shared::with_timeout;
 use crate::sockets::{Halves, Listener, Sockets};
-use crate::transport::with_timeout;
 use crate::{Identity, Options};
 use sqlrep_core::{ClusterId, DirectoryId, Lane, NodeId};
 use std::io;
@@ -116,7 +116,7 @@ impl Rendezvous {
 
     /// Returns all addresses of `address` if its host name has several, or else `address` itself.
     pub async fn resolve(&self, address: &str) -> Vec<String> {
-        crate::transport::resolve_all(&*self.sockets, address, EXCHANGE_TIMEOUT).await
+        crate::shared::resolve_all(&*self.sockets, address, EXCHANGE_TIMEOUT).await
     }
 
     /// Exchanges notices with the node at `address`, which may be this node.

@@ -1,78 +1,20 @@
-//! The transport of one node: its view of the cluster, its links, and outgoing connections.
+//! The transport of one node, as its user and the Raft core see it.
 
-use crate::callers::Callers;
-use crate::handshake::{self, Failure};
-use crate::hello::{Decision, Hello, NodeInfo};
-use crate::link::LinkState;
+use crate::hello::{Hello, NodeInfo};
 use crate::listen;
-use crate::options::{Counters, TEXT_BYTES_MAX};
-use crate::self_connect::SelfConnectDetector;
-use crate::sockets::{Halves, Listener, Sockets, SystemSockets};
-use crate::{Capabilities, Identity, Options, Stats, resolve, validate};
+use crate::options::TEXT_BYTES_MAX;
+use crate::shared::{Arrival, ReleaseCheck, Shared, resolve_all, wait_for_close};
+use crate::sockets::{Listener, Sockets, SystemSockets};
+use crate::{Capabilities, Identity, Options, Stats};
 use async_trait::async_trait;
 use sqlrep_core::{
     ClusterId, DirectoryId, Lane, Link, MemberCall, NodeId, Peer, Transport, TransportError,
 };
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 use tokio::net::TcpListener;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-
-pub(crate) type Arrival = (NodeId, Lane, Link);
-
-/// Maximum number of peers whose release version is recorded while this node has no cluster. Any of
-/// them may be a founding member.
-const FOUNDERS_MAX: usize = 64;
-
-/// See [`TcpTransport::set_release_check`].
-type ReleaseCheck = Box<dyn Fn(&str) -> Result<(), String> + Send>;
-
-/// This node's identity, cluster membership and links.
-///
-/// Invariant: no link is added after the transport is closed.
-struct TransportState {
-    node_info: NodeInfo,
-    members: BTreeMap<NodeId, DirectoryId>,
-    /// The release version that each peer reported in its latest handshake.
-    releases: BTreeMap<NodeId, (String, Capabilities)>,
-    release_check: Option<ReleaseCheck>,
-    callers: Callers,
-    /// See [`TcpTransport::other_mode`].
-    other_mode: Option<String>,
-    open_links: Vec<Weak<LinkState>>,
-    closed: bool,
-}
-
-impl TransportState {
-    fn check_release(&self, us: &NodeInfo, other: &NodeInfo) -> Result<(), String> {
-        let Some(check) = self.release_check.as_ref().filter(|_| us.cluster.0 != 0) else {
-            return Ok(());
-        };
-        check(&other.release).map_err(|why| {
-            let (node, release) = (other.node, &other.release);
-            format!(
-                "node {} rejects node {node}, which runs {release}: {why}",
-                us.node
-            )
-        })
-    }
-}
-
-/// The state that the tasks of a transport share.
-pub(crate) struct Shared {
-    pub(crate) options: Options,
-    sockets: Arc<dyn Sockets>,
-    pub(crate) counters: Arc<Counters>,
-    pub(crate) closed: watch::Sender<bool>,
-    links: Arc<Semaphore>,
-    address: SocketAddr,
-    pub(crate) self_connect: SelfConnectDetector,
-    state: Mutex<TransportState>,
-}
+use tokio::sync::mpsc;
 
 /// A transport for links between nodes over TCP.
 ///
@@ -143,25 +85,14 @@ impl TcpTransport {
         let address = listener
             .local_addr()
             .expect("a bound listener has an address");
-        let shared = Arc::new(Shared {
-            links: Arc::new(Semaphore::new(options.links_max)),
-            options,
+        let node_info = NodeInfo::new(identity, cluster);
+        let shared = Arc::new(Shared::new(
             sockets,
-            counters: Arc::default(),
-            closed: watch::channel(false).0,
             address,
-            self_connect: SelfConnectDetector::default(),
-            state: Mutex::new(TransportState {
-                node_info: NodeInfo::new(identity, cluster),
-                members: BTreeMap::new(),
-                releases: BTreeMap::new(),
-                release_check,
-                callers: Callers::default(),
-                other_mode: None,
-                open_links: Vec::new(),
-                closed: false,
-            }),
-        });
+            node_info,
+            release_check,
+            options,
+        ));
         let accepting = listen::run(listener, shared.clone(), sender);
         tokio::spawn(sqlrep_core::PanicAlarm::current().watch(accepting));
         Arc::new(Self {
@@ -233,200 +164,6 @@ impl TcpTransport {
 impl Drop for TcpTransport {
     fn drop(&mut self) {
         self.shared.close();
-    }
-}
-
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, TransportState> {
-        // Poisoning is harmless: no update under this lock can panic partway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn node_info(&self) -> NodeInfo {
-        self.state().node_info.clone()
-    }
-
-    /// Counts a rejection by either side.
-    pub(crate) fn count_refusal(&self) {
-        self.counters.refused.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Acquires a permit for one more link.
-    pub(crate) fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, String> {
-        let acquired = self.links.clone().try_acquire_owned();
-        acquired.map_err(|_| format!("the limit of {} links is reached", self.options.links_max))
-    }
-
-    /// Records a connection attempt that may be addressed to the id that this node had before it
-    /// lost its data.
-    pub(crate) fn record_call(&self, us: &NodeInfo, call: &Hello) {
-        if call.caller.cluster.0 != 0 && call.expects.map(NodeId::name) == Some(us.node.name()) {
-            self.record_mode(us, &call.caller);
-        }
-        let Some(call) = self.state().callers.record(us, call) else {
-            return;
-        };
-        tracing::error!(
-            node = %us.node,
-            cluster = %us.cluster,
-            caller = %call.caller,
-            other_cluster = %call.cluster,
-            "two clusters claim this node: a member of another cluster is trying to connect to \
-             its node id. If this node was restarted with an empty data directory, it has formed \
-             a second cluster, and writes to it don't reach the first one: stop it, save what it \
-             has accepted, empty its data directory and start it with --join"
-        );
-    }
-
-    fn record_mode(&self, us: &NodeInfo, other: &NodeInfo) {
-        if other.mode != us.mode {
-            self.state().other_mode = Some(other.mode.clone());
-        }
-    }
-
-    /// Validates a node that is connecting to this node.
-    pub(crate) fn validate_caller(&self, us: &NodeInfo, call: &Hello) -> Decision {
-        let state = self.state();
-        let members = &state.members;
-        let result = validate::check_compatible(call, us)
-            .and_then(|()| validate::check_member_directory(us, members, &call.caller))
-            .and_then(|()| validate::check_participation(call, us, members))
-            .and_then(|()| state.check_release(us, &call.caller));
-        Decision::of(result)
-    }
-
-    /// Validates the node that this node has connected to.
-    fn validate_listener(
-        &self,
-        call: &Hello,
-        peer: &Peer,
-        listener: &NodeInfo,
-    ) -> Result<(), String> {
-        let us = &call.caller;
-        validate::check_compatible(call, listener)?;
-        validate::check_member_directory(us, &self.state().members, listener)?;
-        validate::check_directory(us, peer.directory, listener)?;
-        self.state().check_release(us, listener)
-    }
-
-    /// Records a peer's release version if the peer belongs to this cluster or may join it.
-    /// Founding members connect before they have a cluster, and a joining node may already be a
-    /// member before it knows the cluster id.
-    pub(crate) fn record_release(&self, other: &NodeInfo) {
-        let mut state = self.state();
-        let own = state.node_info.cluster;
-        let belongs = match own.0 {
-            0 => state.releases.len() < FOUNDERS_MAX,
-            _ => own == other.cluster || state.members.contains_key(&other.node),
-        };
-        if belongs {
-            let release = (other.release.clone(), Capabilities::decode(&other.release));
-            state.releases.insert(other.node, release);
-        }
-    }
-
-    /// Creates and registers a link on a socket that has completed the handshake.
-    pub(crate) fn register_link(
-        &self,
-        halves: Halves,
-        address: String,
-        lane: Lane,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<Link, TransportError> {
-        let link_state = LinkState::new(address, lane, self.counters.clone(), permit);
-        {
-            let mut state = self.state();
-            if state.closed {
-                return Err(TransportError::Closed);
-            }
-            state
-                .open_links
-                .retain(|link_state| link_state.strong_count() > 0);
-            state.open_links.push(Arc::downgrade(&link_state));
-        }
-        let own = self.address.to_string();
-        Ok(link_state.link(halves, own, self.options.write_stall_max))
-    }
-
-    fn close(&self) {
-        let open_links = {
-            let mut state = self.state();
-            state.closed = true;
-            std::mem::take(&mut state.open_links)
-        };
-        self.closed.send_replace(true);
-        for link_state in open_links.iter().filter_map(Weak::upgrade) {
-            link_state.close();
-        }
-    }
-
-    async fn connect(&self, call: Hello, peer: &Peer) -> Result<Link, TransportError> {
-        let address = &peer.raft;
-        let us = call.caller.clone();
-        let failed = |failure: Failure| failure.into_transport_error(&us, address);
-        let permit = self.acquire_permit().map_err(|full| {
-            failed(Failure::Busy(format!(
-                "node {} can't open another link: {full}",
-                us.node
-            )))
-        })?;
-        let opening = with_timeout(self.options.connect_timeout, self.sockets.connect(address));
-        let halves = opening.await.map_err(|error| failed(error.into()))?;
-        let (mut reading, mut writing) = halves;
-        let validator = |listener: &NodeInfo| self.validate_listener(&call, peer, listener);
-        let observe = |listener: &NodeInfo| self.record_mode(&us, listener);
-        let called = handshake::call(&mut reading, &mut writing, &call, observe, validator);
-        let limit = self.options.handshake_timeout;
-        let called = self
-            .self_connect
-            .classify(&call, with_timeout(limit, called));
-        let listener = called.await.map_err(failed)?;
-        self.record_release(&listener);
-        warn_if_engines_differ(&us, &listener, call.lane);
-        self.register_link((reading, writing), address.clone(), call.lane, permit)
-    }
-}
-
-/// Completes when the transport is closed or dropped.
-pub(crate) async fn wait_for_close(closed: &mut watch::Receiver<bool>) {
-    closed.wait_for(|closed| *closed).await.ok();
-}
-
-/// Logs a warning if the two nodes have different SQLite builds. To limit repetition, it does so
-/// only for connections that replicate log entries ([`Lane::Append`]).
-pub(crate) fn warn_if_engines_differ(us: &NodeInfo, other: &NodeInfo, lane: Lane) {
-    if lane == Lane::Append
-        && let Some(difference) = validate::engines_differ(us, other)
-    {
-        tracing::warn!(%difference, "two nodes run different builds of SQLite");
-    }
-}
-
-/// Runs `work`, and fails with a timeout error after `limit`.
-pub(crate) async fn with_timeout<T, E: From<io::Error>>(
-    limit: Duration,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    let late = |_| {
-        let what = format!("timed out after {limit:?}");
-        Err(io::Error::new(io::ErrorKind::TimedOut, what).into())
-    };
-    tokio::time::timeout(limit, work).await.unwrap_or_else(late)
-}
-
-/// Implements [`Transport::resolve`].
-pub(crate) async fn resolve_all(
-    sockets: &dyn Sockets,
-    address: &str,
-    limit: Duration,
-) -> Vec<String> {
-    let found = with_timeout(limit, sockets.resolve(address)).await;
-    // Ignore a resolution error here; connecting to the unresolved address reports it.
-    let found = found.unwrap_or_default();
-    match found.as_slice() {
-        [] => vec![address.to_owned()],
-        [_] if !resolve::is_service(address) => vec![address.to_owned()],
-        _ => found,
     }
 }
 

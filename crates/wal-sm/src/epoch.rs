@@ -16,7 +16,6 @@
 
 use crate::body::Body;
 use crate::events::{self, EventChunk};
-use crate::interactive::InteractiveTransaction;
 use crate::metadata::Metadata;
 use crate::page_commit::SchemaPages;
 use crate::page_set::{encode_part, parts};
@@ -32,8 +31,8 @@ use sqlrep_replica::{
     CaptureCache, Captured, ChangeCapture, LocalFailure, Replica, leader_stamp, request_seed,
 };
 use sqlrep_sql::{
-    Counters, ExecutionContext, Reply, Request, SharedOutcome, SqlFailure, SqlSettings, Stop,
-    Writer,
+    Counters, ExecutionContext, OpenTransaction, Reply, Request, SharedOutcome, SqlFailure,
+    SqlSettings, Stop, Writer,
 };
 use sqlrep_store::{Delta, PageNumber, Version};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -102,6 +101,13 @@ pub struct PageEpoch {
     /// The newest page set, until all of its parts are encoded.
     sealing: Option<Sealing>,
     pub(crate) ended: Option<EpochEnd>,
+}
+
+/// An open interactive transaction.
+pub(crate) struct InteractiveTransaction {
+    pub(crate) held: OpenTransaction,
+    /// Interrupts this transaction without ending the epoch.
+    pub(crate) stop: Stop,
 }
 
 /// Interrupts the running request and causes all later requests to be rejected.

@@ -11,20 +11,13 @@
 //! set, and a set can be sealed while a later transaction is open. Admission and timeouts are
 //! handled by higher layers.
 
-use crate::epoch::{PageEpoch, StopHandle, next_context};
+use crate::epoch::{InteractiveTransaction, PageEpoch, StopHandle, next_context};
 use sqlrep_core::{CommitStep, EpochEnd, Interactive, Interrupt, Step, StepOutcome, WriteError};
 use sqlrep_sql::{
     Counters, OpenTransaction, Outcome, Reply, Request, SqlError, SqlFailure, Stop,
     TransactionReply, Written,
 };
 use std::sync::Arc;
-
-/// An open interactive transaction.
-pub(crate) struct InteractiveTransaction {
-    held: OpenTransaction,
-    /// Interrupts this transaction without ending the epoch.
-    stop: Stop,
-}
 
 impl PageEpoch {
     fn begin_transaction(&mut self, stop: Stop) -> Result<(), SqlFailure> {

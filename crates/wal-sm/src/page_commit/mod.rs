@@ -12,6 +12,7 @@ mod header;
 mod schema_pages;
 mod staged;
 
+pub(crate) use schema_pages::SchemaPages;
 pub use staged::{PageChunk, StagedPages};
 
 use crate::PageEpoch;
@@ -22,7 +23,7 @@ use sqlrep_file_format::page::u32_at;
 use sqlrep_sql::{Counters, Outcome, Reply, Request, SqlFailure};
 use sqlrep_store::{Checksum, Delta, Image, PageCount, PageNumber, StoreError};
 use sqlrep_vfs::rusqlite::version as sqlite_version;
-use std::collections::BTreeSet;
+use staged::invalid;
 
 const FIRST_PAGE: PageNumber = PageNumber::new(1).expect("1 is a page number");
 
@@ -35,12 +36,6 @@ pub struct PageCommit {
     pub base_checksum: Checksum,
     /// The size of the database after the transaction.
     pub count: PageCount,
-}
-
-/// The pages of `sqlite_schema` while the schema cookie has a given value.
-pub(crate) struct SchemaPages {
-    cookie: u32,
-    pages: BTreeSet<u32>,
 }
 
 /// The reason why a transaction isn't committed.
@@ -65,11 +60,6 @@ impl From<StoreError> for Halt {
 /// Begins the rejection of a commit that exceeds its database's size limit. Nodes match on it.
 #[doc(hidden)]
 pub const DATABASE_FULL: &str = "the size limit of this database is";
-
-fn invalid(why: impl std::fmt::Display) -> WriteError {
-    let what = format!("the transaction was rejected: {why}");
-    WriteError::Unsupported { what }
-}
 
 /// Returns whether a change of page 1 shows that the schema has changed.
 fn shows_schema_change(old: &[u8], new: &[u8]) -> bool {

@@ -8,6 +8,12 @@ use sqlrep_file_format::page::next_page;
 use sqlrep_store::{Image, PageCount, PageNumber, StoreError};
 use std::collections::BTreeSet;
 
+/// The pages of `sqlite_schema` while the schema cookie has a given value.
+pub(crate) struct SchemaPages {
+    pub(super) cookie: u32,
+    pub(super) pages: BTreeSet<u32>,
+}
+
 enum Kind {
     Tree,
     Overflow,

@@ -1,13 +1,17 @@
 //! Holds the pages of a transaction until it commits: in memory as far as a shared budget allows,
 //! and otherwise in a scratch file.
 
-use super::invalid;
 use bytes::Bytes;
 use sqlrep_core::WriteError;
 use sqlrep_env::{MemoryBudget, Reservation};
 use sqlrep_store::{Image, PageNumber, PageSize, ScratchFile, Store, StoreError};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
+
+pub(super) fn invalid(why: impl std::fmt::Display) -> WriteError {
+    let what = format!("the transaction was rejected: {why}");
+    WriteError::Unsupported { what }
+}
 
 /// Some of a transaction's pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
