@@ -273,6 +273,7 @@ macro_rules! test_pages {
 
 test_pages! {
     tutorial_runs_from_start_to_end: "docs/tutorial.md", [];
+    a_change_of_the_mode_runs_from_start_to_end: "docs/modes.md", [];
     installation_examples_match: "docs/install.md", [];
     mount_guide_runs_from_start_to_end: "docs/applications/mounts.md", [];
     group_commit_examples_match: "docs/applications/group-commit.md", [];

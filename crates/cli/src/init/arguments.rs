@@ -3,7 +3,7 @@
 use super::addresses::{route_to, with_port};
 use super::authority::{NODE_DAYS, parse_name};
 use crate::address::Address;
-use crate::node::{HTTP_PORT, RAFT_PORT};
+use crate::node::{HTTP_PORT, Mode, RAFT_PORT};
 use crate::profile::SYSTEM_DIRECTORY;
 use clap::{ArgGroup, Args, Subcommand};
 use std::path::{Path, PathBuf};
@@ -38,6 +38,11 @@ pub(crate) struct InitArguments {
     /// --join on the others
     #[arg(long, value_name = "URL", alias = "restore-from", num_args = 0..=1, default_missing_value = "")]
     pub(super) restore: Option<String>,
+
+    /// Replication mode, for all nodes. With --restore, it may differ from the old cluster's.
+    /// Default: the one in --secret, or page
+    #[arg(long)]
+    pub(super) mode: Option<Mode>,
 
     /// The cluster's file cluster-secret, or - for standard input
     #[arg(long, value_name = "FILE", requires = "cluster")]
@@ -110,6 +115,11 @@ impl InitArguments {
     /// Returns whether the node runs as the systemd service.
     pub(super) fn is_service(&self) -> bool {
         self.dir == Path::new(SYSTEM_DIRECTORY)
+    }
+
+    /// Returns `--mode` as the configuration spells it.
+    pub(super) fn mode(&self) -> Option<String> {
+        self.mode.map(|mode| mode.to_node_mode().to_string())
     }
 
     /// Returns the addresses for clients and for other nodes.

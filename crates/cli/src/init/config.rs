@@ -65,6 +65,9 @@ impl Config {
             set("backup-key", absolute(&arguments.dir.join("backup-key"))?);
         }
         if let Some(mount) = &arguments.mount {
+            if secret.config.get("mode") == Some(&"statement".into()) {
+                return Err("--mount requires page mode, but the mode is statement".to_owned());
+            }
             set("mount", absolute(mount)?);
         }
         if arguments.mount_user.is_some() {

@@ -105,6 +105,7 @@ fn resume(arguments: &InitArguments) -> Result<String, String> {
             "mount",
             arguments.mount.as_deref().map(absolute).transpose()?,
         ),
+        ("mode", arguments.mode()),
         ("mount-begin", arguments.mount_begin.clone()),
         (
             "mount-mode",
@@ -147,6 +148,9 @@ fn choose_secret(arguments: &InitArguments, http: &Address) -> Result<ClusterSec
         None => ClusterSecret::generate(&Env::real(), format!("https://{http}"))?,
     };
     secret.names.extend(arguments.name.iter().cloned());
+    if let Some(mode) = arguments.mode() {
+        secret.config.insert("mode".to_owned(), mode.into());
+    }
     if let Some(url) = &arguments.backup {
         let backup = secret.backup.get_or_insert_with(|| secret::Backup {
             url: String::new(),

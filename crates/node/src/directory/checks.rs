@@ -38,7 +38,7 @@ pub(crate) fn check_options(options: &NodeOptions, identity: &Identity) -> Resul
     {
         return Err(NodeError::refused(format!(
             "this data directory uses {} mode, not {asked}; the mode of a cluster cannot be \
-             changed",
+             changed in place. To restore its backup in the other mode, see docs/modes.md",
             identity.mode
         )));
     }

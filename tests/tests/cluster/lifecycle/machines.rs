@@ -159,3 +159,18 @@ fn systemd_learns_that_a_node_is_ready_or_waits_for_its_peers() {
         machine.lose_data();
     }
 }
+
+#[test]
+fn later_machines_get_the_mode_and_statement_mode_has_no_mount() {
+    let [first, second] = [(); 2].map(|()| Machine::new());
+    succeeds(first.init(&["--mode=statement"]));
+    let secret = first.path("cluster-secret");
+    let join = ["--join", &first.node.raft, "--secret", &secret];
+    let mount = ["--mount", &second.path("app.db")];
+    fails(&second.init(&[&join[..], &mount].concat()), "page mode");
+    succeeds(second.init(&join));
+    let config = fs::read_to_string(second.path("sqlrep.toml")).unwrap();
+    assert!(config.contains("mode = \"statement\""), "{config}");
+    let other_mode = [&join[..], &["--mode=page"]].concat();
+    fails(&second.init(&other_mode), "replaces no file");
+}
