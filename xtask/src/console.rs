@@ -36,6 +36,9 @@ fn run_test(root: &Path, screenshot: Option<&str>) -> TaskResult<()> {
         biome.args(["ci", "--error-on-warnings"]).current_dir(root),
     )?;
     check_types(root, &modules)?;
+    let mut node = Command::new("node");
+    node.arg(root.join("tests/console/test_copy.mjs"));
+    run_command("tests/console/test_copy.mjs", &mut node)?;
     let chromium = find_on_path("chromium").ok_or(
         "chromium was not found on the PATH (Debian: apt-get install chromium)".to_owned(),
     )?;

@@ -19,6 +19,7 @@ book = { title = "The sqlrep manual", language = "en" }
 build = { create-missing = false, use-default-preprocessors = false }
 
 [output.html]
+additional-js = ["copy.js"]
 no-section-label = true
 smart-punctuation = false
 playground.runnable = false
@@ -73,6 +74,7 @@ fn copy_sources(tree: &Tree, book: &Path) -> io::Result<()> {
         copied.map_err(|error| io::Error::other(format!("{path}: {error}")))?;
     }
     fs::write(book.join("src/SUMMARY.md"), summary)?;
+    fs::write(book.join("copy.js"), include_str!("copy.js"))?;
     fs::write(book.join("book.toml"), CONFIGURATION)
 }
 

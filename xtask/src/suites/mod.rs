@@ -179,6 +179,7 @@ const SUITES: &[Suite] = &[
             "biome.json",
             "tests/console/",
             "xtask/src/console",
+            "xtask/src/docs/copy.js",
         ]])
         .in_ci(2),
     Suite::new("litestream", "cargo xtask replicas --local")
