@@ -30,7 +30,8 @@ pub(super) fn banner(plan: &Plan, directory: &Path, persistent: bool, has_mounts
         false => String::new(),
     };
     format!(
-        "{nodes}\nTry:\n  curl -s http://{first}/db/request -H 'Content-Type: application/json' \
+        "{nodes}\nWeb console: http://{first}/console/\n\n\
+         Try:\n  curl -s http://{first}/db/request -H 'Content-Type: application/json' \
          -d '[\"CREATE TABLE IF NOT EXISTS t (x)\", \"INSERT INTO t VALUES (1)\", \
          \"SELECT * FROM t\"]'\n  \
          {program} shell --addr http://{first}\n{tour}\n\
