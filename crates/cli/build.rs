@@ -1,4 +1,4 @@
-//! Records the commit of the source code, and configures the linker.
+//! Records the commit of the source code and the level of optimization, and configures the linker.
 
 #[path = "src/source_commit.rs"]
 mod source_commit;
@@ -10,6 +10,8 @@ fn main() {
     let package = env::var("CARGO_MANIFEST_DIR").expect("Cargo sets this variable");
     record_commit(Path::new(&package));
     export_functions(&package);
+    let level = env::var("OPT_LEVEL").expect("Cargo sets this variable");
+    println!("cargo::rustc-env=OPT_LEVEL={level}");
 }
 
 fn record_commit(package: &Path) {

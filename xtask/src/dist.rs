@@ -4,6 +4,7 @@
 //! package below `/usr`. The task needs `tar`, `gzip`, `dpkg-deb` and `dpkg-shlibdeps`.
 
 use crate::cargo::cargo;
+use crate::features::PRODUCT;
 use crate::task::{TaskResult, exit_code, output_of, run_command, target_dir, temporary_directory};
 use crate::tree::Tree;
 use std::fs;
@@ -51,7 +52,7 @@ fn build(root: &Path, program: Option<&str>) -> TaskResult<()> {
     let program = match program {
         Some(program) => PathBuf::from(program),
         None => {
-            let arguments = ["build", "--locked", "--profile=dist", "--bin", "sqlrep"];
+            let arguments = ["build", "--locked", "--profile=dist", PRODUCT];
             run_command("cargo build", cargo(root).args(arguments))?;
             target.join("dist/sqlrep")
         }

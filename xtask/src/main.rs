@@ -23,6 +23,7 @@ mod docs;
 mod dqlite;
 mod drivers;
 mod e2e;
+mod features;
 mod install;
 mod layers;
 mod licences;
@@ -162,6 +163,7 @@ fn tidy() -> ExitCode {
     let tree = Tree::read();
     let checks = [
         ("layers", layers::check(&tree)),
+        ("features", features::check(&tree)),
         ("modules", modules::check(&tree)),
         ("signatures", signatures::check(&tree)),
         ("api", api::check(&tree)),

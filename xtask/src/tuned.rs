@@ -9,6 +9,7 @@
 //! every processor that a `dist` build runs on. Linux only.
 
 use crate::cargo::cargo;
+use crate::features::PRODUCT;
 use crate::task::{TaskResult, exit_code, run_command, target_dir, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
@@ -140,7 +141,7 @@ impl Tools {
         c.extend(llvm.iter().map(|flag| format!("-mllvm {flag}")));
         let mut build = cargo(root);
         build
-            .args(["build", "--locked", "--profile=dist", "--bin=sqlrep"])
+            .args(["build", "--locked", "--profile=dist", PRODUCT])
             .args(["--target", &self.host, "--target-dir"])
             .arg(directory)
             .env("CC", self.clang())

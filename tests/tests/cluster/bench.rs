@@ -22,6 +22,8 @@ fn bench(arguments: &[&str]) -> Run {
         (!unsteady).then_some(run)
     });
     assert_eq!(run.code, Some(0), "{run:?}");
+    let is_optimized = env!("OPT_LEVEL") != "0";
+    assert_eq!(run.err.contains("isn't optimized"), !is_optimized);
     let left = std::fs::read_dir(temp_dir.path()).unwrap();
     assert_eq!(left.count(), 0, "the benchmark left files behind");
     run

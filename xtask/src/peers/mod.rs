@@ -17,6 +17,7 @@ mod subjects;
 mod table;
 
 use crate::cargo::cargo;
+use crate::features::PRODUCT;
 use crate::task::{TaskResult, exit_code, run_command, target_dir, temporary_directory};
 use crate::tree::Tree;
 use pgbench::{CONFIGURATIONS, Configuration};
@@ -135,7 +136,7 @@ fn measure(tree: &Tree, options: &Options) -> TaskResult<()> {
         None => {
             let mut build = cargo(&tree.root);
             build.args(["build", "--quiet", "--profile=dist", "--locked"]);
-            run_command("cargo build", build.args(["--bin", "sqlrep"]))?;
+            run_command("cargo build", build.arg(PRODUCT))?;
             target_dir(&tree.root)?.join("dist/sqlrep")
         }
     };

@@ -56,6 +56,12 @@ pub(crate) fn run(bench: &Bench) -> Exit {
             return Exit::Usage;
         }
     };
+    if env!("OPT_LEVEL") == "0" {
+        terminal::note(
+            "warning: this build isn't optimized, so its figures are misleading; install sqlrep \
+             with `cargo install --locked --path crates/cli`\n",
+        );
+    }
     let mut printer = Printer {
         json: bench.json.then(Vec::new),
         printed: Ok(()),
