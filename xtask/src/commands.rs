@@ -1,6 +1,7 @@
 //! Generates the command reference from the help of every command.
 
 use crate::task::TaskResult;
+use std::collections::BTreeMap;
 
 pub(crate) const PAGE: &str = "docs/reference/commands.md";
 
@@ -25,6 +26,9 @@ const ITEM_INDENT_MAX: usize = 6;
 
 /// Returns what `sqlrep` prints for these arguments.
 type Run<'a> = &'a dyn Fn(&str) -> TaskResult<String>;
+
+/// Maps the name and description of a flag to the path of the first command that has it.
+type Described = BTreeMap<(String, String), String>;
 
 /// A line of the help that isn't indented, and the indented lines after it.
 struct Section<'a> {
@@ -94,7 +98,7 @@ pub(crate) fn generate(run: Run<'_>) -> TaskResult<String> {
                 .split_once(", ")
                 .map_or((names, None), |(name, alias)| (name, Some(alias)));
             links.push(format!("[`{name}`](#sqlrep-{name})"));
-            body += &command(run, name, alias)?;
+            body += &command(run, name, alias, &mut Described::new())?;
         }
         index += &format!("| {title} | {} |\n", links.join(", "));
     }
@@ -115,14 +119,20 @@ pub(crate) fn generate(run: Run<'_>) -> TaskResult<String> {
 }
 
 /// Describes the command at `path`, such as `db list`, and its subcommands.
-fn command(run: Run<'_>, path: &str, alias: Option<&str>) -> TaskResult<String> {
+fn command(
+    run: Run<'_>,
+    path: &str,
+    alias: Option<&str>,
+    described: &mut Described,
+) -> TaskResult<String> {
     let help = match path {
         // All flags of a node have their own page.
         "node" => run("node -h")?,
         _ => run(&format!("help {path}"))?,
     };
-    let (mut prose, mut blocks, mut subcommands) = (String::new(), String::new(), String::new());
-    let mut flags = Vec::new();
+    let (mut prose, mut blocks) = (String::new(), String::new());
+    let mut flags: Vec<(&str, String)> = Vec::new();
+    let mut children: Vec<(&str, String)> = Vec::new();
     for section in Section::split(&help) {
         match (section.title(), section.first.strip_prefix("Usage: ")) {
             (_, Some(usage)) => blocks += &format!("\n```text\n{usage}\n```\n"),
@@ -130,11 +140,7 @@ fn command(run: Run<'_>, path: &str, alias: Option<&str>) -> TaskResult<String> 
                 let lines = Vec::from_iter(section.lines.iter().map(|line| line.trim())).join("\n");
                 blocks += &format!("\n```sh\n{}\n```\n", lines.trim());
             }
-            (Some("Commands"), _) => {
-                for (name, _) in section.items() {
-                    subcommands += &command(run, &format!("{path} {name}"), None)?;
-                }
-            }
+            (Some("Commands"), _) => children.extend(section.items()),
             (Some(CONNECTION), _) => {
                 blocks += "\nTakes the [connection flags](#connection-flags).\n"
             }
@@ -146,11 +152,48 @@ fn command(run: Run<'_>, path: &str, alias: Option<&str>) -> TaskResult<String> 
         }
     }
     prose.extend(alias.map(|alias| format!("`sqlrep {alias}` is the same command.")));
+    let references = remove_repeated(&mut flags, path, described);
+    let mut subcommands = String::new();
+    for (name, _) in children {
+        subcommands += &command(run, &format!("{path} {name}"), None, described)?;
+    }
     let level = if path.contains(' ') { "####" } else { "###" };
     let (prose, flags) = (wrap(&markdown(&prose)), table(&flags));
     Ok(format!(
-        "\n{level} sqlrep {path}\n\n{prose}\n{blocks}{flags}{subcommands}"
+        "\n{level} sqlrep {path}\n\n{prose}\n{blocks}{flags}{references}{subcommands}"
     ))
+}
+
+/// Removes the flags that an earlier command describes in the same words, and returns a paragraph
+/// that links to those commands. Positional arguments stay, because the usage line names them.
+fn remove_repeated(
+    flags: &mut Vec<(&str, String)>,
+    path: &str,
+    described: &mut Described,
+) -> String {
+    let mut repeated: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    flags.retain(|(name, text)| {
+        let name: &str = name;
+        let key = (name.to_owned(), text.clone());
+        let first = described.entry(key).or_insert_with(|| path.to_owned());
+        let is_repeated = name.starts_with('-') && first.as_str() != path;
+        if is_repeated {
+            let flag = name.split_once(" <").map_or(name, |(flag, _)| flag);
+            let names = repeated.entry(first.clone()).or_default();
+            names.push(format!("`{flag}`"));
+        }
+        !is_repeated
+    });
+    if repeated.is_empty() {
+        return String::new();
+    }
+    let mut parts = Vec::new();
+    for (first, names) in &repeated {
+        let (names, anchor) = (names.join(", "), first.replace(' ', "-"));
+        parts.push(format!("{names} as in [`{first}`](#sqlrep-{anchor})"));
+    }
+    let sentence = format!("Takes {}.", parts.join("; "));
+    format!("\n{}\n", wrap(&sentence))
 }
 
 fn table(items: &[(&str, String)]) -> String {
@@ -214,7 +257,8 @@ mod tests {
             "Examples:",
             "  sqlrep copy a",
         ];
-        let text = command(&|_| Ok(help.join("\n")), "copy", None).unwrap();
+        let described = &mut Described::new();
+        let text = command(&|_| Ok(help.join("\n")), "copy", None, described).unwrap();
         for part in [
             "\nCopy `<X>`.\n",
             "```sh\nsqlrep copy a\n```",
@@ -223,5 +267,29 @@ mod tests {
             assert!(text.contains(part), "{text}");
         }
         assert!(text.ends_with("| `--to <X>` | See `a --b c` |\n"), "{text}");
+    }
+
+    #[test]
+    fn subcommands_link_to_identical_flags_and_keep_the_others() {
+        let run = |arguments: &str| -> TaskResult<String> {
+            let help = match arguments {
+                "help db" => "Commands:\n  a  A\n  b  B\nOptions:\n  --json  JSON",
+                "help db a" => "Options:\n  <X>  X\n  --to <T>  To\n  --n  One\n  --json  JSON",
+                _ => "Options:\n  <X>  X\n  --to <T>  To\n  --n  Two\n  --json  JSON",
+            };
+            Ok(help.to_owned())
+        };
+        let text = command(&run, "db", None, &mut Described::new()).unwrap();
+        for (row, count) in [
+            ("| `--json`", 1),
+            ("| `--to", 1),
+            ("| `--n`", 2),
+            ("| `<X>`", 2),
+        ] {
+            assert_eq!(text.matches(row).count(), count, "{text}");
+        }
+        let end =
+            "\nTakes `--json` as in [`db`](#sqlrep-db); `--to` as in [`db a`](#sqlrep-db-a).\n";
+        assert!(text.ends_with(end), "{text}");
     }
 }
