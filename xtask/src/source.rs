@@ -49,6 +49,7 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             // The file is an application's.
             "crates/vfs/src/file_lease.rs",
             "crates/vfs/examples/",
+            "crates/sqlrep/examples/",
             "xtask/",
         ],
         "files in a data directory must be accessed through sqlrep_disk",
@@ -86,6 +87,7 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             "crates/bench/",
             "crates/otlp/",
             "crates/webhook/",
+            "crates/sqlrep/examples/",
         ],
         "only the networking crates may use sockets",
     ),
