@@ -451,6 +451,9 @@ async fn deposed_leader_returns_no_unconfirmed_reply() {
         old.push("a").await.unwrap();
         assert_eq!(old.show().await.unwrap().reply, "a");
         cluster.network.isolate(old.id);
+        // Only the round stops this request, because the leader hasn't yet missed its quorum.
+        let unconfirmed = old.show().await.unwrap_err();
+        assert_eq!(unconfirmed.retry(), Retry::Safe, "{unconfirmed}");
         let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
         while via.send("b").await.is_err() {}
         let refused = old.show().await.unwrap_err();
