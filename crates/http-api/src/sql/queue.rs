@@ -10,6 +10,7 @@ use serde_json::json;
 use sqlrep_core::WriteError;
 use sqlrep_service::Role;
 use sqlrep_sql::Request;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -39,7 +40,7 @@ pub(crate) async fn accept(
     let key = idempotency::from_headers(call)?;
     let database = router.database(call).await?;
     database.check_limits(&request)?;
-    if !call.params.has("noleader") && !leader_is_known(router) {
+    if !call.params.has("noleader") && !leader_is_known(router).await {
         return Err(ApiError::NoLeader);
     }
     let until = Instant::now() + router.members_timeout(call);
@@ -80,7 +81,12 @@ pub(crate) async fn accept(
     Ok(response)
 }
 
-fn leader_is_known(router: &Router) -> bool {
+/// A leader keeps its role while it is cut off, and doesn't learn that a user has been removed.
+async fn leader_is_known(router: &Router) -> bool {
     let admin = &router.api.admin;
-    admin.role() == Role::Leader || admin.status().leader.is_some()
+    match admin.role() {
+        // This is cheaper than the whole status, but another node would contact the leader.
+        Role::Leader => admin.leader(Duration::ZERO).await.is_some(),
+        _ => admin.status().leader.is_some(),
+    }
 }

@@ -19,6 +19,7 @@ use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
 
 const SECOND: Duration = Duration::from_secs(1);
+const AS_ANN: (&str, &str) = ("Authorization", "Basic YW5uOng=");
 const QUERY: &str = r#"["SELECT x FROM t"]"#;
 
 /// Requests that need a leader. Together they add three rows.
@@ -79,7 +80,7 @@ async fn send_across_a_removal(offset: usize, delay: Duration, removed: &str) ->
     let (api, _file) = api_with_users(node).await;
     let api = InProcess::new(api, 1);
     let send = async |(target, body): (&str, &'static str)| {
-        let response = api.post(target, &[("Authorization", "Basic YW5uOng=")], body.into());
+        let response = api.post(target, &[AS_ANN], body.into());
         let response = response.await.unwrap();
         // A deposed leader reports an unknown outcome with status 200.
         let has_error = String::from_utf8_lossy(response.body()).contains(r#""error""#);
@@ -119,6 +120,28 @@ fn a_removal_applies_to_the_requests_that_wait_for_a_leader() {
 fn the_requests_of_other_users_continue() {
     let result = simulated(async || send_across_a_removal(1, 4 * SECOND, "bob").await);
     assert_eq!(result, (vec![200; REQUESTS.len()], 3));
+}
+
+/// The queue doesn't check a user again, so only its refusal keeps a removed user out.
+fn a_node_that_is_cut_off_queues_no_write() {
+    for offset in [0, 1] {
+        simulated(async || {
+            let mut world = World::new(5);
+            let nodes = start_with_rows(&mut world).await;
+            let node = &nodes[(leader(&nodes) + offset) % 3];
+            let (api, _file) = api_with_users(node).await;
+            let (api, (_, insert)) = (InProcess::new(api, 1), REQUESTS[0]);
+            let queue = async |target| {
+                let response = api.post(target, &[AS_ANN], insert.into()).await;
+                response.unwrap().status().as_u16()
+            };
+            assert_eq!(queue("/db/execute?queue&wait").await, 200);
+            world.network.isolate(node.id());
+            sleep(3 * SECOND).await;
+            assert_eq!(queue("/db/execute?queue").await, 503, "{offset}");
+            assert_eq!(queue("/db/execute?queue&noleader").await, 200);
+        });
+    }
 }
 
 /// Like [`send_across_a_removal`], for one INSERT on a WebSocket. Returns the type of its response,
@@ -185,4 +208,5 @@ async fn the_websockets_of_other_users_continue() {
 test_in_both_modes!(
     a_removal_applies_to_the_requests_that_wait_for_a_leader,
     the_requests_of_other_users_continue,
+    a_node_that_is_cut_off_queues_no_write,
 );
