@@ -56,6 +56,8 @@ pub(crate) enum Phase {
 struct State {
     disk: SimulatedDisk,
     boots: u64,
+    /// Whether a node has ever started on this disk.
+    is_disk_in_use: bool,
     phase: Phase,
     status: Option<Status>,
     /// Whether a disk of this machine has ever failed an operation or corrupted data.
@@ -154,6 +156,7 @@ impl Machine {
                 boots: 0,
                 phase: Phase::Off,
                 status: None,
+                is_disk_in_use: false,
                 disk_failed: false,
                 corrupt_generation: None,
                 corrupt_tenants: BTreeSet::new(),
@@ -194,7 +197,8 @@ impl Machine {
     /// Replaces the disk with an empty one. The machine must be off.
     pub(crate) fn replace_disk(&self) {
         let seed = self.world.seed * 10 + self.number;
-        self.state().disk = SimulatedDisk::new(!seed);
+        let mut state = self.state();
+        (state.disk, state.is_disk_in_use) = (SimulatedDisk::new(!seed), false);
     }
 
     /// Copies the data directory of a machine that is off.
@@ -362,6 +366,7 @@ impl Machine {
         .await
         {
             Ok(node) => {
+                self.state().is_disk_in_use = true;
                 sampler.attach(&node.admin());
                 self.serve(node, boot, &sampler).await;
             }
@@ -375,9 +380,15 @@ impl Machine {
             .note(format_args!("{} {what}", name(self.number)));
     }
 
-    /// Handles a startup failure, which is acceptable only after a disk fault.
+    /// Handles a startup failure, which is acceptable only after a disk fault, or if a new disk has
+    /// no room for the node's first files.
     fn handle_start_failure(&self, error: &NodeError) {
-        self.fail(format!("failed to start: {error}"));
+        let why = format!("failed to start: {error}");
+        if self.state().is_disk_in_use || !why.contains("the disk is full") {
+            return self.fail(why);
+        }
+        self.note(&why);
+        self.set_phase(Phase::Failed(why));
     }
 
     /// Returns whether a disk of this machine has ever failed an operation or corrupted data.

@@ -109,7 +109,17 @@ fn databases_are_evicted_and_queued_in_statement_mode() {
 }
 
 /// Each of these seeds has found the bug that it is listed with.
-const FINDINGS: &[(u64, &str)] = &[(161_565_282, "a stale read after late acknowledgements")];
+const FINDINGS: &[(u64, &str)] = &[
+    (161_565_282, "a stale read after late acknowledgements"),
+    (
+        432_666_993_387,
+        "a deposed leader recorded a loss in a backup",
+    ),
+    (
+        894_015_286_248,
+        "a check expected a new node to start on a full disk",
+    ),
+];
 
 #[test]
 fn seeds_that_found_a_bug_pass() {

@@ -30,7 +30,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-pub(super) const BUGS: [(&str, Test); 60] = [
+pub(super) const BUGS: [(&str, Test); 61] = [
     (
         "chain-cached",
         within(
@@ -53,6 +53,14 @@ pub(super) const BUGS: [(&str, Test); 60] = [
             "sqlrep-node",
             "node",
             "simulated::removed_users::a_removal_closes_a_websocket_whose_request_waits_for_a_leader",
+        ),
+    ),
+    (
+        "loss-recorded-by-a-deposed-leader",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::losses::only_a_confirmed_leader_records_a_loss",
         ),
     ),
     (

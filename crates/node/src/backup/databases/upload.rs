@@ -73,6 +73,10 @@ impl TenantBackup {
         if care > Care::Trust {
             let store = database_store(&*self.manager.backup.store, self.id)?;
             writer = resume(store.clone()).await?;
+            // No newer leader can then have stored a file, or deleted those of a purged database.
+            if raft == Raft::Running {
+                confirm_leadership(member, ReadLevel::Linearizable).await?;
+            }
             if writer.newest() < listed {
                 losses::record(&*store, writer.newest(), listed).await?;
             }
@@ -83,10 +87,6 @@ impl TenantBackup {
                     None => care = Care::Inspect,
                 }
             }
-        }
-        // As for the default database, a listed file can then not be from a newer leader.
-        if care > Care::Trust && raft == Raft::Running {
-            confirm_leadership(member, ReadLevel::Linearizable).await?;
         }
         let (mut view, last) = (self.view()?, writer.last().and_then(Upload::of));
         let state = view.newest();

@@ -455,3 +455,33 @@ fn one_loss_leads_to_the_repair_of_all_idle_databases() {
         assert!(node.status().metrics["backup_lost_databases_total"] >= 2.0);
     });
 }
+
+/// A leader that is cut off can't tell a loss from its successor's deletion of a purged database.
+#[test]
+fn only_a_confirmed_leader_records_a_loss() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(3);
+        // The next compaction notices the missing files.
+        world.backup.as_mut().unwrap().levels.merge = vec![Duration::from_secs(5)];
+        let nodes = start(&mut world, &["a"]).await;
+        let node = &nodes[leader(&nodes)];
+        for _ in 0..2 {
+            insert(node, "a", 1).await;
+            back_up(node).await;
+        }
+        let (path, expected) = (path_of(node, "a").await, sums(&store).await);
+        let backup = store.below(&path).unwrap();
+        for node in &nodes {
+            world.network.isolate(node.id());
+        }
+        (store.contents().files).retain(|key, _| key.0 != path);
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!(backup.note("sqlrep-lost").await.unwrap(), None);
+
+        world.network.heal();
+        sleep(Duration::from_secs(180)).await;
+        assert!(backup.note("sqlrep-lost").await.unwrap().is_some());
+        assert_eq!(sums(&store).await, expected);
+    });
+}
