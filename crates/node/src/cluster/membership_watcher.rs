@@ -133,7 +133,10 @@ pub(crate) async fn join_cluster(
         biased;
         entered = Box::pin(member.join_or_bootstrap(plan)) => entered,
         mode = wait_for_other_mode(called) => Err(MemberError::Refused {
-            what: format!("this node's cluster uses {mode} mode; start the node in that mode"),
+            what: format!(
+                "this node's cluster uses {mode} mode; start the node in that mode. If you are \
+                 changing the mode, a node of the old cluster is still running; stop it"
+            ),
         }),
     };
     state.send_replace(match entered {
