@@ -265,7 +265,14 @@ const SUITES: &[Suite] = &[
     Suite::new("valgrind", "cargo xtask valgrind")
         .watches(&[SQL, &["crates/replica/src/", "xtask/src/valgrind"]]),
     Suite::new("sim", "cargo xtask sim --minutes 90").watches(SIMULATION),
-    Suite::new("differential", "cargo xtask differential --seeds 10000").watches(&[
+    // A simulated node that is dropped leaves connections open, which slows the later seeds of its
+    // process.
+    Suite::new(
+        "differential",
+        "for first in $(seq 1 2000 10000); do
+           cargo xtask differential --seeds 2000 --first $first || exit; done",
+    )
+    .watches(&[
         SQL,
         &[
             "crates/sim/src/differential/",
