@@ -66,7 +66,7 @@ impl RestoreRecord {
         }
     }
 
-    /// Extends the state by the further databases, given the newest file of their manifest.
+    /// Extends the state by the named databases, given the newest file of their manifest.
     #[must_use]
     pub fn with_manifest(mut self, manifest: Option<(Txid, Stamp)>) -> Self {
         if let Some((txid, stamp)) = manifest {

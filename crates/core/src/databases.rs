@@ -1,4 +1,4 @@
-//! The types with which a member replicates further databases next to its default one.
+//! The types with which a member replicates named databases next to its default one.
 //!
 //! Each database is a [`StateMachine`](crate::StateMachine) with its own writer. All of them share
 //! the log, the idempotency keys, the checkpoints and the snapshots of the default one.
@@ -188,10 +188,10 @@ pub struct DatabaseSummary {
     pub checksum: u64,
 }
 
-/// The storage of the further databases of a state machine `M`.
+/// The storage of the named databases of a state machine `M`.
 ///
 /// Contract:
-/// 1. For an entry of a further database, the apply worker calls `prepare` and `finish` on that
+/// 1. For an entry of a named database, the apply worker calls `prepare` and `finish` on that
 ///    database's machine, and then `finish` on the default one. No other machine sees the entry.
 /// 2. The checkpoints, snapshots, verification and checksums of the default machine cover all
 ///    databases. They use only states after which every machine

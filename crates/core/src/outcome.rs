@@ -84,7 +84,7 @@ pub enum WriteError {
         /// The message for the client.
         what: String,
     },
-    /// Not proposed: the name of a further database must be looked up again.
+    /// Not proposed: the name of a named database must be looked up again.
     #[doc(hidden)]
     #[error("not executed: the database was renamed or deleted")]
     Unbound,
@@ -196,7 +196,7 @@ pub enum ReadError {
     /// This node is stopping.
     #[error("the node is stopping")]
     Stopped,
-    /// The name of a further database must be looked up again.
+    /// The name of a named database must be looked up again.
     #[doc(hidden)]
     #[error("the database was renamed or deleted")]
     Unbound,

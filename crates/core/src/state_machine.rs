@@ -521,7 +521,7 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// Returns the storage of further databases, or `None` if this is the only one.
+    /// Returns the storage of named databases, or `None` if this is the only one.
     #[doc(hidden)]
     fn databases(&self) -> Option<&dyn crate::Databases<Self>>
     where

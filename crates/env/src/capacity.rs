@@ -1,4 +1,4 @@
-//! The limits on what the further databases of a node use at the same time.
+//! The limits on what the named databases of a node use at the same time.
 //!
 //! Only hundreds of databases reach these limits. Code therefore gets them from its
 //! [`Executor`](crate::Executor), so that a simulation can reach them with a few.

@@ -37,7 +37,7 @@ pub struct Marker {
     pub socket: PathBuf,
     /// `cluster`: the cluster's ID, or an empty string to accept any cluster.
     pub cluster: String,
-    /// `database`: the name of a further database, or an empty string for the default one.
+    /// `database`: the name of a named database, or an empty string for the default one.
     #[doc(hidden)]
     pub database: String,
     /// `level`: `linearizable` or `none`.

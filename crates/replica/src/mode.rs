@@ -90,7 +90,7 @@ pub trait Mode: Send + Sync + 'static {
     #[doc(hidden)]
     fn cut(&self) {}
 
-    /// Returns the storage of further databases.
+    /// Returns the storage of named databases.
     #[doc(hidden)]
     fn databases(&self) -> Option<&dyn sqlrep_core::Databases<Self>>
     where

@@ -52,7 +52,7 @@ impl Job {
     }
 }
 
-/// The checksum of each further database after a job's last run on it.
+/// The checksum of each named database after a job's last run on it.
 type Visited = BTreeMap<DatabaseId, u64>;
 
 /// Runs `job` once per interval while this node is the leader.
@@ -88,7 +88,7 @@ async fn repeat(node: &Node, job: Job, interval: Option<Duration>) {
     }
 }
 
-/// Runs `job` on each further database that has changed since its last run, so that an idle one
+/// Runs `job` on each named database that has changed since its last run, so that an idle one
 /// causes no writes or uploads. Continues after a failure, and returns the first one.
 async fn run_on_further(node: &Node, job: Job, visited: &mut Visited) -> Result<(), String> {
     let admin = node.admin();

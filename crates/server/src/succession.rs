@@ -72,7 +72,7 @@ pub(crate) struct RestoredBackup {
     provenance: Provenance,
     /// The last restored transaction.
     txid: Txid,
-    /// The newest file of the manifest of the further databases.
+    /// The newest file of the manifest of the named databases.
     manifest_stamp: Option<(Txid, Stamp)>,
     manifest: Option<Manifest>,
 }

@@ -259,7 +259,7 @@ pub trait Admin: Send + Sync {
         None
     }
 
-    /// Returns the further databases of the cluster, or `None` if this implementation has none.
+    /// Returns the named databases of the cluster, or `None` if this implementation has none.
     #[doc(hidden)]
     fn catalog(&self) -> Option<&dyn crate::catalog::Catalog> {
         None

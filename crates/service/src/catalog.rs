@@ -1,4 +1,4 @@
-//! The further databases of a cluster, which are selected by name.
+//! The named databases of a cluster, which are selected by name.
 //!
 //! This module is internal to sqlrep.
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub enum RewindTarget {
     /// The newest state before this time, in milliseconds since 1970.
     Before(i64),
-    /// The state after exactly this transaction. For a further database, 0 is the empty state.
+    /// The state after exactly this transaction. For a named database, 0 is the empty state.
     Txid(u64),
 }
 

@@ -417,7 +417,7 @@ impl Machine {
         true
     }
 
-    /// Like [`rot_below`](Self::rot_below), for the files of the further databases.
+    /// Like [`rot_below`](Self::rot_below), for the files of the named databases.
     pub(crate) fn rot_tenant(&self, random: &Random) -> Option<String> {
         let path = self.rot_below("db/tenants/", random)?;
         let mut state = self.state();
@@ -426,7 +426,7 @@ impl Machine {
         Some(path)
     }
 
-    /// Returns whether the disk still has a further database's file that has rotted.
+    /// Returns whether the disk still has a named database's file that has rotted.
     pub(crate) fn has_corrupt_tenant(&self) -> bool {
         let paths = self.disk().list_all();
         paths

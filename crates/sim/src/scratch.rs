@@ -31,7 +31,7 @@ pub(crate) struct ScratchDisk {
     simulated: SimulatedDisk,
     host: RealDisk,
     world: World,
-    /// The existing files of further databases that the process has opened.
+    /// The existing files of named databases that the process has opened.
     opened: Mutex<BTreeSet<String>>,
 }
 

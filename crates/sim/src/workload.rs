@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// Number of clients of the default database on each machine. A further database has one.
+/// Number of clients of the default database on each machine. A named database has one.
 const CLIENTS: u64 = 2;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -125,7 +125,7 @@ impl Workload {
         tasks.spawn(JournalClient::new(&self.world, &self.machine, database, api, self.boot).run());
     }
 
-    /// Opens a further database, which the nodes race to create.
+    /// Opens a named database, which the nodes race to create.
     async fn open(&self) -> Result<(Arc<dyn NamedDatabase>, Arc<dyn ChangeFeed>), DatabaseError> {
         let catalog = self.admin.catalog().expect("every node has a catalog");
         if catalog.describe(self.world.name()).await == Err(DatabaseError::NotFound) {
@@ -152,7 +152,7 @@ impl Workload {
         if !self.machine.shape.file_loads {
             tasks.spawn(self.client(CLIENTS + 4).run_forks(self.admin.clone()));
         }
-        // A snapshot ends the service of a further database.
+        // A snapshot ends the service of a named database.
         while let Some(mounts) = &mounts {
             let found = mounts.find(self.world.name()).await.ok();
             let (options, shared) = self.page_options();

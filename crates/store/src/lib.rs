@@ -14,7 +14,7 @@
 //!  db/<generation>/main.sums     8 bytes per page: its xxh3, little-endian; 0 for the lock page
 //!  db/<generation>/main.keys.N   the large part of the replicated metadata, if there is any
 //!  db/<generation>/main.journal  exists only during a checkpoint
-//!  db/<generation>/main.tenants.N  the further databases, if there are any (module `tenants`)
+//!  db/<generation>/main.tenants.N  the named databases, if there are any (module `tenants`)
 //!  db/tenants/<id>.<generation>.*  their base files and page hashes
 //! ```
 //!

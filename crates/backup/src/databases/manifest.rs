@@ -8,7 +8,7 @@ use sqlrep_ltx::{Header, PageSize, Txid};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::Xxh3;
 
-/// The further databases of a backup.
+/// The named databases of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// The databases by ID.
@@ -132,7 +132,7 @@ impl Listed {
     }
 }
 
-/// Returns a live database's share of the checksum of all further databases, which is the XOR of
+/// Returns a live database's share of the checksum of all named databases, which is the XOR of
 /// the shares.
 #[must_use]
 pub fn digest(id: DatabaseId, name: &str, bytes_max: u64, checksum: u64) -> u64 {

@@ -1,8 +1,8 @@
-//! The backups of a cluster's further databases. This module is internal to sqlrep.
+//! The backups of a cluster's named databases. This module is internal to sqlrep.
 //!
 //! ```text
 //!   DESTINATION/              the default database, the lease and the owner
-//!   DESTINATION/dbs/ID/       one ordinary backup for each further database
+//!   DESTINATION/dbs/ID/       one ordinary backup for each named database
 //!   DESTINATION/dbs/catalog/  the manifest: the ordinary backup of a SQLite file that lists them
 //! ```
 //!
@@ -39,7 +39,7 @@ use std::sync::Arc;
 
 const MANIFEST_PATH: &str = "dbs/catalog";
 
-/// Returns the path of a further database's backup, relative to the destination.
+/// Returns the path of a named database's backup, relative to the destination.
 #[must_use]
 pub fn database_path(id: DatabaseId) -> String {
     format!("dbs/{id}")
@@ -54,7 +54,7 @@ fn below(root: &dyn Store, path: &str) -> Result<Arc<dyn Store>, BackupError> {
     })
 }
 
-/// Returns the backup of a further database at the destination `root`.
+/// Returns the backup of a named database at the destination `root`.
 ///
 /// # Errors
 ///
@@ -112,7 +112,7 @@ pub async fn manifest_stamp(root: &dyn Store) -> Result<Option<(Txid, Stamp)>, B
 }
 
 /// Returns the newest manifest, or the newest one from before a time in milliseconds since 1970.
-/// Returns `None` if the backup has no further databases. Only a call without a time notices that
+/// Returns `None` if the backup has no named databases. Only a call without a time notices that
 /// the newest files are lost, so it has to come first.
 ///
 /// # Errors

@@ -1,4 +1,4 @@
-//! The maintenance of one further database's backup. Unlike a [`Compactor`](crate::Compactor), it
+//! The maintenance of one named database's backup. Unlike a [`Compactor`](crate::Compactor), it
 //! keeps no state and has no timer: each visit says when the next one is needed, if ever.
 //!
 //! Requests are billed, so a visit lists the backup once. A listing takes a request for every

@@ -1,4 +1,4 @@
-//! The methods of [`Member`] for the further databases.
+//! The methods of [`Member`] for the named databases.
 
 use crate::member::Member;
 use crate::state::Catalog;
@@ -39,7 +39,7 @@ impl<M: StateMachine> Member<M> {
         Box::pin(self.inner.writes.change_catalog(change, wait_max)).await
     }
 
-    /// Returns a handle for a further database, and the machine from which to read it. Once the
+    /// Returns a handle for a named database, and the machine from which to read it. Once the
     /// handle is no longer [bound](Self::is_bound), it can't read or write.
     ///
     /// # Errors

@@ -8,7 +8,7 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | `api` | public methods |
-//! | `databases` | the catalog, and handles for further databases |
+//! | `databases` | the catalog, and handles for named databases |
 //! | `serve` | handling requests from other members |
 //! | `status`, `leadership` | status for operators and applications |
 //! | `checkpoints` | scheduling checkpoints and log purges |

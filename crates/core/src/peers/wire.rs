@@ -75,14 +75,14 @@ pub(crate) enum PeerRequest {
     Voucher(Credentials),
     /// Asks the leader for a read lease.
     Lease,
-    /// Like `Write`, for a further database.
+    /// Like `Write`, for a named database.
     DatabaseWrite {
         binding: Binding,
         request: Bytes,
         key: Key,
         wait_ms: u64,
     },
-    /// Like `WriteBatch`, for a further database.
+    /// Like `WriteBatch`, for a named database.
     DatabaseWriteBatch {
         binding: Binding,
         writes: Vec<(Bytes, Key)>,

@@ -99,7 +99,7 @@ struct Prepared<M: StateMachine> {
     metadata: Option<Metadata>,
     keys: Option<Keys>,
     catalog: Option<Catalog>,
-    /// The further database that has prepared the entry.
+    /// The named database that has prepared the entry.
     tenant: Option<(DatabaseId, Arc<M>)>,
     result: Option<CommandResult<M::Reply>>,
     load: Option<LoadStep>,

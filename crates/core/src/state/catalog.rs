@@ -1,4 +1,4 @@
-//! The catalog: the names and the status of the further databases, and the users.
+//! The catalog: the names and the status of the named databases, and the users.
 //!
 //! The catalog is too large for the metadata, so it is stored after the idempotency keys, in the
 //! same table: the number of rows, and the rows in the order of their IDs. An empty catalog adds no
@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// Number of rows in one chunk of the encoding.
 const CHUNK_ROWS: usize = 256;
 
-/// The further databases as of one entry. A clone takes constant time.
+/// The named databases as of one entry. A clone takes constant time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     rows: RedBlackTreeMapSync<DatabaseId, DatabaseRow>,

@@ -58,12 +58,12 @@ pub(crate) enum Content {
     /// Changes the cluster id after recovery from quorum loss (see `cluster::force_new_cluster`).
     /// No body.
     Renamed { cluster: ClusterId },
-    /// Like `Requests`, for a further database. They are rejected if the catalog lacks it.
+    /// Like `Requests`, for a named database. They are rejected if the catalog lacks it.
     DatabaseRequests {
         database: DatabaseId,
         items: Vec<Item>,
     },
-    /// Like `Load`, for a further database.
+    /// Like `Load`, for a named database.
     DatabaseLoad {
         database: DatabaseId,
         load: u64,

@@ -60,7 +60,7 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub env: Env,
     pub settings: Settings,
     pub writing: Writing<M>,
-    /// The workers that open further databases, which are started for the first of them.
+    /// The workers that open named databases, which are started for the first of them.
     openers: OnceLock<Pool>,
     pub lookahead: Lookahead<M>,
     /// The workers that execute entries early, which are started for the first of them.
@@ -77,7 +77,7 @@ pub(crate) struct LocalState<M: StateMachine> {
     /// The idempotency keys at the applied entry.
     pub keys: watch::Sender<Keys>,
     pub key_limits: KeyLimits,
-    /// The further databases at the applied entry.
+    /// The named databases at the applied entry.
     pub catalog: watch::Sender<Catalog>,
     /// Whether only a cut lets the applied state be checkpointed.
     pub cut: watch::Sender<CutNeed>,
@@ -337,7 +337,7 @@ impl<M: StateMachine> LocalState<M> {
         self.machine.databases().ok_or_else(unsupported)
     }
 
-    /// Opens the machine of a further database on a worker. Also returns the number of snapshots
+    /// Opens the machine of a named database on a worker. Also returns the number of snapshots
     /// that had been installed before. A damaged database takes this node out of service.
     pub(crate) async fn open_machine(
         self: &Arc<Self>,

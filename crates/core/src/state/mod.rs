@@ -9,7 +9,7 @@
 //! | `replace` | replacing the state in a repair, without involving Raft |
 //! | `loads` | replacing the state through the log |
 //! | `envelope`, `members`, `keys` | replicated metadata: cluster, membership, idempotency keys |
-//! | `catalog`, `tenants` | the further databases, and applying their entries |
+//! | `catalog`, `tenants` | the named databases, and applying their entries |
 //! | `users` | the replicated users, which are part of the catalog |
 //! | `lookahead`, `early` | executing other databases' entries during a long one |
 //! | `writing` | the leader's state of each database that it is writing |

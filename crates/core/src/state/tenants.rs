@@ -1,4 +1,4 @@
-//! The apply worker's handling of the further databases: their catalog, and *cuts*.
+//! The apply worker's handling of the named databases: their catalog, and *cuts*.
 //!
 //! A checkpoint needs an entry after which every database is settled. With many busy databases,
 //! such an entry may never occur by itself, so the leader proposes a cut, which settles them all.
@@ -24,10 +24,10 @@ pub(crate) enum CutNeed {
     Now,
 }
 
-/// The further databases that keep the applied state from being checkpointed.
+/// The named databases that keep the applied state from being checkpointed.
 pub(super) struct Unsettled<M> {
     machines: BTreeMap<DatabaseId, Arc<M>>,
-    /// Whether a further database has changed since the last entry that left all of them settled.
+    /// Whether a named database has changed since the last entry that left all of them settled.
     has_changed: bool,
 }
 
@@ -40,7 +40,7 @@ impl<M> Default for Unsettled<M> {
     }
 }
 
-/// Returns the state of a further database after the entry `at`. Only the default database stores
+/// Returns the state of a named database after the entry `at`. Only the default database stores
 /// this crate's metadata.
 pub(super) fn end_at(at: EntryId) -> AppliedState {
     AppliedState {
@@ -50,7 +50,7 @@ pub(super) fn end_at(at: EntryId) -> AppliedState {
 }
 
 impl<M: StateMachine> Unsettled<M> {
-    /// Records that a further database has finished an entry.
+    /// Records that a named database has finished an entry.
     pub(super) fn record(&mut self, id: DatabaseId, machine: &Arc<M>) {
         self.set(id, (!machine.is_settled()).then(|| machine.clone()));
     }
@@ -69,7 +69,7 @@ impl<M: StateMachine> Unsettled<M> {
         self.machines.insert(id, machine.clone());
     }
 
-    /// Settles the further databases with the entry `at`.
+    /// Settles the named databases with the entry `at`.
     pub(super) fn cut(&mut self, at: EntryId) -> Result<(), MachineError> {
         while let Some(first) = self.machines.first_entry() {
             first.get().cut();

@@ -30,19 +30,19 @@ pub(crate) struct WriteState<M: StateMachine> {
     pub in_flight: InFlight<Keyed<M::Request>, M::Reply>,
 }
 
-/// The [`WriteState`] of the default database and of the further databases that have one.
+/// The [`WriteState`] of the default database and of the named databases that have one.
 pub(crate) struct Writing<M: StateMachine> {
     pub default: Arc<WriteState<M>>,
     further: Mutex<BTreeMap<DatabaseId, Arc<WriteState<M>>>>,
     admission: Arc<Mutex<Admission>>,
     executor: Arc<dyn Executor>,
-    /// The threads of the further databases, which are started for the first of them.
+    /// The threads of the named databases, which are started for the first of them.
     pool: OnceLock<PooledExecutor>,
     origin: Origin,
     /// Number of commands sealed, and of epochs begun, by this process.
     sequence: AtomicU64,
     epochs: AtomicU64,
-    /// Number of snapshots installed. Each makes the machines of the further databases outdated.
+    /// Number of snapshots installed. Each makes the machines of the named databases outdated.
     installs: AtomicU64,
 }
 
@@ -88,7 +88,7 @@ impl<M: StateMachine> Writing<M> {
         self.installs.load(Ordering::SeqCst)
     }
 
-    /// Registers a further database, whose machine was opened after `installs` snapshots. Returns
+    /// Registers a named database, whose machine was opened after `installs` snapshots. Returns
     /// `None` if that machine is outdated.
     pub(crate) fn open(
         &self,
@@ -116,7 +116,7 @@ impl<M: StateMachine> Writing<M> {
         Some(state)
     }
 
-    /// Unregisters a further database that has no epoch.
+    /// Unregisters a named database that has no epoch.
     pub(crate) fn close(&self, state: &Arc<WriteState<M>>) {
         state.epochs.forbid();
         let mut further = lock(&self.further);
@@ -128,7 +128,7 @@ impl<M: StateMachine> Writing<M> {
         }
     }
 
-    /// Unregisters all further databases, because a snapshot has replaced them. Epochs are blocked.
+    /// Unregisters all named databases, because a snapshot has replaced them. Epochs are blocked.
     pub(super) fn close_outdated(&self) {
         let mut further = lock(&self.further);
         self.installs.fetch_add(1, Ordering::SeqCst);

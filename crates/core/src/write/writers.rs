@@ -1,6 +1,6 @@
 //! The writer of each database: its queue, its proposer and its [`WriteState`].
 //!
-//! The default database always has a writer. A further database gets one when this node has to
+//! The default database always has a writer. A named database gets one when this node has to
 //! propose a write to it, and loses it when it has been idle for a while.
 //!
 //! Invariant 1: a database has at most one writer that can begin an epoch.
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Maximum number of further databases that are being written at the same time.
+/// Maximum number of named databases that are being written at the same time.
 const WRITERS_MAX: usize = 1024;
 
 /// Time after which an idle writer is removed, up to [`Capacity::IdleWriters`] and above it.
@@ -149,7 +149,7 @@ impl<M: StateMachine> Writers<M> {
         Ok(writer)
     }
 
-    /// Returns the time after which an idle writer of a further database is removed.
+    /// Returns the time after which an idle writer of a named database is removed.
     pub(super) fn idle_max(&self) -> Duration {
         let executor = &self.raft.state().env.executor;
         match executor.exceeds(Capacity::IdleWriters, self.state().further.len()) {
@@ -230,7 +230,7 @@ impl<M: StateMachine> Writers<M> {
 }
 
 impl<M: StateMachine> State<M> {
-    /// Returns the writer of a further database, unless a snapshot has replaced its machine.
+    /// Returns the writer of a named database, unless a snapshot has replaced its machine.
     fn usable(&self, id: DatabaseId) -> Option<Arc<Writer<M>>> {
         let writer = self.further.get(&id)?;
         (!writer.database.epochs.is_forbidden()).then(|| writer.clone())

@@ -66,7 +66,7 @@ struct State {
 #[derive(Clone)]
 pub(crate) struct Tracker {
     pub(crate) clock: Arc<dyn Clock>,
-    /// The further database for which new requests are listed.
+    /// The named database for which new requests are listed.
     database: Option<Arc<str>>,
     next: Arc<AtomicU64>,
     state: Arc<Mutex<State>>,
@@ -92,7 +92,7 @@ impl Tracker {
         }
     }
 
-    /// Returns a tracker that adds to the same lists, for a further database or the default one.
+    /// Returns a tracker that adds to the same lists, for a named database or the default one.
     pub(crate) fn for_database(&self, name: Option<String>) -> Arc<Self> {
         Arc::new(Self {
             database: name.map(Arc::from),

@@ -5,7 +5,7 @@
 //!   every node:  entry applied ─► Tracker records which pages changed at which index
 //!   the leader:  BackupChain uploads the pages changed since the last backed-up index
 //!                and runs one background job at a time: compaction, snapshot or verification
-//!                `databases` does the same for the further databases, and lists them
+//!                `databases` does the same for the named databases, and lists them
 //!                `configuration` stores the settings and the users
 //!   followers:   poll the leader for the backup status
 //! ```

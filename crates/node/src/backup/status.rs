@@ -219,7 +219,7 @@ impl BackupState {
         });
     }
 
-    /// Waits until a client asks for an immediate upload of the further databases.
+    /// Waits until a client asks for an immediate upload of the named databases.
     pub(super) async fn wait_for_urgent_databases(&self) {
         self.urgent_databases.notified().await;
     }

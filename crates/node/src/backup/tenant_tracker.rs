@@ -1,4 +1,4 @@
-//! Tracks the changes of the further databases on this node until they are backed up. A database
+//! Tracks the changes of the named databases on this node until they are backed up. A database
 //! whose changes are all stored has no record, and nothing here keeps a database open.
 
 use super::changes::Changes;
@@ -177,7 +177,7 @@ impl TenantTracker {
     }
 }
 
-/// The history of one further database up to a pinned state.
+/// The history of one named database up to a pinned state.
 pub(super) struct TenantView {
     observer: Arc<Observer>,
     id: DatabaseId,

@@ -141,7 +141,7 @@ impl Downloads {
         let is_plain =
             options.format == BackupFormat::Sqlite && !options.vacuum && !options.compress;
         let bytes = is_plain.then(|| image.bytes().max(self.scratch.page_bytes().into()));
-        // The last entry of a further database may be older than anything in the change feed.
+        // The last entry of a named database may be older than anything in the change feed.
         let index = (image.end().id.max(permit.at)).map_or(LogIndex(0), |id| id.index);
         let job = Job {
             image,

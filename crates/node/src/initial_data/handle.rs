@@ -13,7 +13,7 @@ use sqlrep_core::ClusterId;
 use sqlrep_service::FileError;
 use std::sync::Arc;
 
-/// Restores the further databases of a backup while the initial data is pending.
+/// Restores the named databases of a backup while the initial data is pending.
 #[async_trait]
 pub(crate) trait FurtherData: Send + Sync {
     /// Fails with [`FileError::Conflict`] once this node is no longer the loader. A later call

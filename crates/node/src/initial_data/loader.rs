@@ -35,7 +35,7 @@ pub trait Source {
     /// called only on the loader, once for each attempt.
     async fn open(&mut self) -> Result<Option<Box<dyn ByteStream>>, SourceError>;
 
-    /// Returns the backup that [`open`](Self::open) has read, if it has further databases.
+    /// Returns the backup that [`open`](Self::open) has read, if it has named databases.
     fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
         None
     }

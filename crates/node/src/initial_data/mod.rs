@@ -25,7 +25,7 @@
 //!    node can distinguish it from a client's write after a crash.
 //! 3. A node's request stays in its data directory until the cluster has satisfied it, so a restart
 //!    repeats a failure.
-//! 4. The configuration and the further databases of a backup are restored first, so the default
+//! 4. The configuration and the named databases of a backup are restored first, so the default
 //!    database's checksum shows that everything is there.
 
 mod configuration;

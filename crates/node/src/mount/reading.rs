@@ -38,7 +38,7 @@ fn read_images(pin: &Pin, numbers: Vec<u32>) -> Result<Pages, StoreError> {
     Ok(Pages { numbers, images })
 }
 
-/// Names a state after the entry `applied`, if that is later. A further database's own last entry
+/// Names a state after the entry `applied`, if that is later. A named database's own last entry
 /// may be so old that the key of a commit on that state would count as expired.
 fn at_least(state: State, applied: Option<EntryId>) -> State {
     match applied.filter(|applied| applied.index.0 > state.index) {

@@ -167,7 +167,7 @@ async fn survey_releases(peers: Peers, mut stopping: watch::Receiver<bool>) {
     }
 }
 
-/// Returns the signal for the service of a further database. The service stops with the node, and
+/// Returns the signal for the service of a named database. The service stops with the node, and
 /// also when the database loses its name or a snapshot replaces its store.
 fn stop_with_database(
     member: Member,

@@ -56,6 +56,6 @@ pub(super) struct Mount {
     pub(super) line: Option<Arc<Line>>,
     pub(super) connections: Semaphore,
     pub(super) stopping: Weak<watch::Sender<bool>>,
-    /// Dropping it ends the task that watches a further database.
+    /// Dropping it ends the task that watches a named database.
     pub(super) _in_use: oneshot::Sender<()>,
 }

@@ -24,7 +24,7 @@ impl Node {
         PageService::start(mounts, &self.pages_stop.downgrade(), options)
     }
 
-    /// Returns the source of the page services for further databases.
+    /// Returns the source of the page services for named databases.
     ///
     /// # Errors
     ///

@@ -83,7 +83,7 @@ pub(crate) enum PeerRequest {
         binding: Binding,
         request: Bytes,
     },
-    /// Like [`Session`](Self::Session), for a session of a further database.
+    /// Like [`Session`](Self::Session), for a session of a named database.
     SessionIn {
         database: sqlrep_core::DatabaseId,
         session: SessionId,

@@ -9,7 +9,7 @@ use sqlrep_service::{Database, FileError, WriteOptions};
 use sqlrep_sql::Request;
 use std::io::Read;
 
-/// Maximum number of further databases, including deleted ones.
+/// Maximum number of named databases, including deleted ones.
 const DATABASES_MAX: u32 = 100_000;
 
 /// Maximum size of a file that the entry of a creation carries. A load takes several entries and

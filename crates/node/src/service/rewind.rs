@@ -28,7 +28,7 @@ enum Writes {
     Discard,
 }
 
-/// The state of a further database before its first write, which has no files.
+/// The state of a named database before its first write, which has no files.
 const EMPTY: Plan = Plan {
     files: Vec::new(),
     txid: Txid(0),
@@ -120,7 +120,7 @@ impl Rewind<'_> {
         Ok((plan, rewound))
     }
 
-    /// Only the manifest can show that a further database was empty at a time, or that its newest
+    /// Only the manifest can show that a named database was empty at a time, or that its newest
     /// files are lost.
     async fn plan_further(
         &self,

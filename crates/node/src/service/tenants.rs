@@ -1,4 +1,4 @@
-//! The components of the further databases that are in use.
+//! The components of the named databases that are in use.
 //!
 //! Invariant: a [`DatabaseService`] has no state that a later call depends on, so it can be dropped
 //! at any time, and two can exist for one database.

@@ -29,7 +29,7 @@ pub(crate) const DEFAULT_ALIASES: &str = "default_aliases";
 /// Maximum length of the list of aliases.
 const ALIASES_BYTES_MAX: usize = 4096;
 
-/// The rules of the first release that supports further databases.
+/// The rules of the first release that supports named databases.
 pub(crate) const TENANT_RULES: Rules = Rules::V8;
 
 /// Settings by name, in the form that `/status` shows.
@@ -86,7 +86,7 @@ pub(crate) struct StoredSettings {
     /// The number of voters that the leader maintains. With 0, only operators change roles.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) voters: u8,
-    /// Whether the cluster may have further databases. It can't be turned off.
+    /// Whether the cluster may have named databases. It can't be turned off.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) databases: bool,
     /// The names under which dqlite's clients reach the default database, separated by commas. They
@@ -149,7 +149,7 @@ impl StoredSettings {
         names.filter(|name| !name.is_empty())
     }
 
-    /// Fails if a further database has the name of an alias.
+    /// Fails if a named database has the name of an alias.
     pub(crate) fn check_aliases_against(
         &self,
         exists: impl Fn(&str) -> bool,

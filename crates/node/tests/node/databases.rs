@@ -1,4 +1,4 @@
-//! The backups, loads and large VACUUMs of further databases, which need real files.
+//! The backups, loads and large VACUUMs of named databases, which need real files.
 
 use crate::files::Upload;
 use crate::maintenance::{builder, start};

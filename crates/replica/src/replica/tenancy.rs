@@ -1,4 +1,4 @@
-//! The methods of [`Replica`] that concern the further databases.
+//! The methods of [`Replica`] that concern the named databases.
 
 use super::Replica;
 use crate::{EntryEvents, ReplicaError, position};

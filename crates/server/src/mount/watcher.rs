@@ -33,7 +33,7 @@ pub(super) struct WatchedMarker {
     files: MountFiles,
     /// The reason why applications aren't served yet.
     obstacle: watch::Sender<Option<String>>,
-    /// The reason why a further database can't be served.
+    /// The reason why a named database can't be served.
     reported: watch::Sender<Option<String>>,
     /// The problem that was last logged.
     problem: Option<String>,

@@ -59,7 +59,7 @@ struct Base {
     position: String,
     index: u64,
     bytes: Vec<u8>,
-    /// The further databases that have pages, by their IDs.
+    /// The named databases that have pages, by their IDs.
     further: BTreeMap<DatabaseId, Vec<u8>>,
 }
 

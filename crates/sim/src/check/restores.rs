@@ -25,9 +25,9 @@ const RESTORE: &str = "restores";
 const MERGED: &str = "restores from merged files";
 const OLDER: &str = "restores of an older state";
 const AFTER_REWIND: &str = "restores after a rewind";
-const FURTHER: &str = "restores of further databases";
+const FURTHER: &str = "restores of named databases";
 const REPAIRED: &str = "damaged backups that were repaired";
-const FURTHER_REPAIRED: &str = "damaged backups of further databases that were repaired";
+const FURTHER_REPAIRED: &str = "damaged backups of named databases that were repaired";
 
 /// Names of the counters for each kind of restore that was checked.
 pub(crate) const COUNTERS: [&str; 7] = [
@@ -206,7 +206,7 @@ impl Restores {
         Ok((plan, bytes))
     }
 
-    /// Finds a further database through the manifest.
+    /// Finds a named database through the manifest.
     fn plan(&mut self, goal: Goal) -> Result<(Arc<dyn Store>, Plan), BackupError> {
         let root: Arc<dyn Store> = Arc::new(self.bucket.contents());
         // Before the first upload, a restore fails. No durable write may be acknowledged by then.

@@ -488,7 +488,7 @@ impl Client {
     }
 }
 
-/// Returns what distinguishes the names of a further database's clients.
+/// Returns what distinguishes the names of a named database's clients.
 fn suffix(world: &World) -> String {
     match world.database {
         0 => String::new(),

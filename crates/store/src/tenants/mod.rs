@@ -1,4 +1,4 @@
-//! *Tenants*: further databases that share the position, the checkpoints and the memory of the
+//! *Tenants*: named databases that share the position, the checkpoints and the memory of the
 //! default database. A tenant that isn't in use is only a row of the manifest and two files.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! The change feed and the scheduled maintenance of a further database.
+//! The change feed and the scheduled maintenance of a named database.
 
 use super::{create, fail, live, succeed, sum, write};
 use crate::cluster::Cluster;

@@ -1,4 +1,4 @@
-//! The leader's uploads of the further databases, which share the default database's lease.
+//! The leader's uploads of the named databases, which share the default database's lease.
 //!
 //! ```text
 //!   TenantTracker ─► backlog ─► up to 16 uploads ─► manifest ─► the backed-up index
@@ -8,7 +8,7 @@
 //! # Invariants
 //!
 //! 1. Nothing is written until the default database's chain belongs to this cluster. A cluster with
-//!    further databases therefore never has an empty default database.
+//!    named databases therefore never has an empty default database.
 //! 2. An entry counts as backed up only when a stored manifest reflects it, and a restore would
 //!    notice the loss of the names and first uploads in that manifest.
 //! 3. The manifest never lists a live database as empty because its first upload is outstanding.
@@ -45,7 +45,7 @@ use upload::Raft;
 use uploader::Uploader;
 
 impl BackupManager {
-    /// Keeps the backups of the further databases up to date, and retries after any error.
+    /// Keeps the backups of the named databases up to date, and retries after any error.
     pub(super) async fn upload_databases(
         &self,
         cluster: ClusterId,

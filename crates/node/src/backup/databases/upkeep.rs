@@ -1,4 +1,4 @@
-//! The background jobs for the further databases: compaction, snapshots, retention and
+//! The background jobs for the named databases: compaction, snapshots, retention and
 //! verification.
 
 use super::backlog::{Backlog, Care, Pending};

@@ -1,4 +1,4 @@
-//! The upload of one further database.
+//! The upload of one named database.
 
 use super::backlog::Care;
 use crate::backup::authority::confirm_leadership;
@@ -18,7 +18,7 @@ pub(super) enum Raft {
     Stopped,
 }
 
-/// The backup of one further database.
+/// The backup of one named database.
 pub(super) struct TenantBackup {
     pub(super) manager: Arc<BackupManager>,
     pub(super) buffers: Arc<Buffers>,

@@ -1,4 +1,4 @@
-//! The continuous backup of further databases.
+//! The continuous backup of named databases.
 
 use super::{catalog, fill, insert, start};
 use crate::simulated::memory_store::{MemoryStore, default_backup};
@@ -64,7 +64,7 @@ pub(super) async fn restore_all(store: &Arc<MemoryStore>) -> Vec<(String, u64, b
     all
 }
 
-/// Returns the sum of `x` in each live further database, in the order of their names.
+/// Returns the sum of `x` in each live named database, in the order of their names.
 pub(super) async fn sums(store: &Arc<MemoryStore>) -> Vec<(String, i64)> {
     let live = restore_all(store)
         .await

@@ -1,4 +1,4 @@
-//! The last node to stop checks the stored files of the further databases.
+//! The last node to stop checks the stored files of the named databases.
 
 use super::backups::{back_up, named, path_of, sums, world_with_backup};
 use super::{catalog, insert, start};

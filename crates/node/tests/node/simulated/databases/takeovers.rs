@@ -26,7 +26,7 @@ async fn owner(store: &MemoryStore) -> Option<Owner> {
     Provenance::read(&root).await.unwrap().owner
 }
 
-/// Returns the further databases that a new cluster would get.
+/// Returns the named databases that a new cluster would get.
 async fn restored_names(store: &MemoryStore) -> Result<Vec<String>, String> {
     let read = read_cluster_manifest(store, owner(store).await, Env::real().clock).await;
     let manifest = read.map_err(|error| error.to_string())?.unwrap_or_default();

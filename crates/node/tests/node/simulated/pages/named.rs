@@ -1,4 +1,4 @@
-//! The mounts of further databases.
+//! The mounts of named databases.
 
 use super::memory::{Memory, connect_with_slot};
 use super::{Client, SECOND, assert_fails, execute, new_key, prepare};
