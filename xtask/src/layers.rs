@@ -4,7 +4,7 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 42] = [
+const LEVELS: [(&str, u32); 43] = [
     ("async-impl", 0),
     ("env", 0),
     ("file-format", 0),
@@ -40,6 +40,7 @@ const LEVELS: [(&str, u32); 42] = [
     ("http-api", 40),
     ("otlp", 40),
     ("webhook", 40),
+    ("host", 45),
     ("node", 50),
     ("server", 55),
     ("sqlrep", 58),

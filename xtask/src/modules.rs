@@ -18,7 +18,13 @@ struct Layout {
     allows_cycles: bool,
 }
 
-const LAYOUTS: &[Layout] = &[CORE, NODE, HTTP_API, SERVER, WAL_SM, TRANSPORT_TCP];
+const LAYOUTS: &[Layout] = &[CORE, NODE, HTTP_API, SERVER, WAL_SM, TRANSPORT_TCP, HOST];
+
+const HOST: Layout = Layout {
+    name: "host",
+    levels: &[],
+    allows_cycles: false,
+};
 
 const WAL_SM: Layout = Layout {
     name: "wal-sm",

@@ -2,6 +2,7 @@
 
 use sqlrep_core::{MemberError, Retry, StorageError, TransportError};
 use sqlrep_disk::DiskError;
+use sqlrep_host::HostError;
 use sqlrep_raft_log::LogError;
 use sqlrep_store::StoreError;
 use std::io;
@@ -148,6 +149,21 @@ impl NodeError {
 
     pub(crate) fn refused(what: impl Into<String>) -> Self {
         Self::Refused { what: what.into() }
+    }
+}
+
+#[doc(hidden)]
+impl From<HostError> for NodeError {
+    fn from(error: HostError) -> Self {
+        match error {
+            HostError::Listen { address, source } => Self::Listen { address, source },
+            HostError::Disk(error) => Self::Disk(error),
+            HostError::Identity(what) => Self::Identity { what },
+            HostError::Log(source) => Self::Log { source },
+            HostError::State(source) => Self::Database { source },
+            HostError::Member(error) => Self::Member(error),
+            other => Self::refused(other.to_string()),
+        }
     }
 }
 

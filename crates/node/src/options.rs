@@ -403,7 +403,7 @@ impl NodeOptions {
             functions: Functions::default(),
             extensions: Vec::new(),
             enter_wait_max: Duration::from_secs(10 * 365 * 24 * 3600),
-            rejoin_wait: Duration::from_millis(1500),
+            rejoin_wait: sqlrep_host::duties::REJOIN_WAIT,
             sync_floor: None,
             tls: None,
             door: None,

@@ -5,7 +5,6 @@ use crate::{Mode, Net, NodeError, NodeOptions, OwnSockets};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_transport_tcp::{Capabilities, Listener, Options, Sockets, TlsSockets, system_sockets};
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use sqlrep_transport_tcp::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
 
@@ -73,10 +72,6 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     own.encode(crate::RELEASE, options.origin.as_deref())
 }
 
-/// Maximum time to wait for an address that is in use. The listener of a node that has just been
-/// stopped or dropped stays open until its task runs again.
-const ADDRESS_RELEASE_MAX: Duration = Duration::from_millis(500);
-
 /// Binds the Raft address on the configured network, with TLS if that is configured.
 pub(crate) async fn bind(
     options: &NodeOptions,
@@ -90,22 +85,6 @@ pub(crate) async fn bind(
         Some(tls) => Arc::new(TlsSockets::over(sockets, tls.clone())),
         None => sockets,
     };
-    let address = &options.raft_address;
-    let deadline = tokio::time::Instant::now() + ADDRESS_RELEASE_MAX;
-    let listener = loop {
-        match sockets.listen(address).await {
-            Err(error)
-                if error.kind() == std::io::ErrorKind::AddrInUse
-                    && tokio::time::Instant::now() < deadline =>
-            {
-                tokio::time::sleep(ADDRESS_RELEASE_MAX / 50).await;
-            }
-            bound => break bound,
-        }
-    };
-    let listener = listener.map_err(|source| NodeError::Listen {
-        address: address.clone(),
-        source,
-    })?;
+    let listener = sqlrep_host::duties::bind(&*sockets, &options.raft_address).await?;
     Ok((sockets, listener))
 }

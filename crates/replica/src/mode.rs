@@ -105,6 +105,9 @@ pub trait Mode: Send + Sync + 'static {
 #[macro_export]
 macro_rules! state_machine {
     ($machine:ty) => {
+        $crate::state_machine!($machine where);
+    };
+    ($machine:ty where $($parameter:ident: $bound:path)?) => {
         const _: () = {
             use ::bytes::Bytes;
             use ::sqlrep_core::{
@@ -114,7 +117,7 @@ macro_rules! state_machine {
             use ::sqlrep_sql::{Reply, Request};
             use $crate::{Mode, Sink, Source, codec, messages};
 
-            impl StateMachine for $machine {
+            impl$(<$parameter: $bound>)? StateMachine for $machine {
                 type Request = Request;
                 type Reply = Reply;
                 type Epoch = <Self as Mode>::Epoch;

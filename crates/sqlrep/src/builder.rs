@@ -6,7 +6,7 @@ use crate::host::Host;
 use crate::net::Sockets;
 use crate::node::Node;
 use crate::types::{ToSql, ValueRef, convert};
-use sqlrep_access::{Acceptor, Connector, Identity, Trust};
+use sqlrep_access::{Identity, Trust};
 use sqlrep_core::NodeId;
 use sqlrep_node::{LinkTls, NodeOptions, OwnSockets};
 use std::path::PathBuf;
@@ -191,12 +191,7 @@ impl Builder {
             .secret
             .map(|path| (Identity::Secret(path), Trust::default()));
         if let Some((own, trust)) = self.tls.or(secret) {
-            let connector = Connector::new(trust.clone(), Some(own.clone()));
-            self.options.tls = Some(LinkTls {
-                connector: Arc::new(connector.map_err(Error::node)?),
-                acceptor: Arc::new(Acceptor::new(own, Some(trust)).map_err(Error::node)?),
-                plain_too: false,
-            });
+            self.options.tls = Some(LinkTls::mutual(own, trust).map_err(Error::node)?);
         }
         #[cfg(feature = "server")]
         if self.clients != crate::server::ClientOptions::default() {

@@ -6,7 +6,7 @@
 
 use crate::sockets::{Halves, Listener, ReadHalf, Sockets, WriteHalf};
 use async_trait::async_trait;
-use sqlrep_access::{Acceptor, Connector, begins_tls};
+use sqlrep_access::{Acceptor, AccessError, Connector, Identity, Trust, begins_tls};
 use std::io::{self, Cursor};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -34,6 +34,18 @@ pub struct LinkTls {
     pub acceptor: Arc<Acceptor>,
     /// Whether plaintext connections are also allowed, in both directions.
     pub plain_too: bool,
+}
+
+impl LinkTls {
+    /// Requires TLS and a trusted certificate in both directions.
+    #[doc(hidden)]
+    pub fn mutual(own: Identity, trust: Trust) -> Result<Self, AccessError> {
+        Ok(Self {
+            connector: Arc::new(Connector::new(trust.clone(), Some(own.clone()))?),
+            acceptor: Arc::new(Acceptor::new(own, Some(trust))?),
+            plain_too: false,
+        })
+    }
 }
 
 /// A wrapper that adds TLS to a [`Sockets`] implementation.

@@ -15,7 +15,7 @@ only on crates with a lower level.
 ";
 
 const AREAS: [(&str, &str); 10] = [
-    ("Entry points", "cli sqlrep server node async-impl"),
+    ("Entry points", "cli sqlrep server node host async-impl"),
     (
         "Client protocols and telemetry",
         "http-api hrana dqlite otlp connection service access",

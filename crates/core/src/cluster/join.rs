@@ -533,6 +533,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
         } else {
             tracing::info!(%node, %why, "waiting to join or bootstrap a cluster");
         }
+        *self.membership.join_obstacle.lock() = Some(why.clone());
         self.wait_reason = why;
     }
 

@@ -70,6 +70,8 @@ pub(crate) struct Membership<M: StateMachine> {
     changes: Arc<Semaphore>,
     /// This node's bootstrap configuration, once the plan has been supplied.
     config: watch::Sender<Option<BootstrapConfig>>,
+    /// What the attempt to join or form a cluster last waited for.
+    pub(crate) join_obstacle: sqlrep_env::Lock<Option<String>>,
     /// Whether this node has been removed from the cluster.
     removed: watch::Sender<bool>,
     address_book: AddressBook,
@@ -100,6 +102,7 @@ impl<M: StateMachine> Membership<M> {
             genesis,
             changes: Arc::new(Semaphore::new(1)),
             config: watch::channel(None).0,
+            join_obstacle: sqlrep_env::Lock::default(),
             removed: watch::channel(false).0,
             address_book: AddressBook::default(),
             callers: watch::Sender::default(),

@@ -403,6 +403,13 @@ impl<M: StateMachine> Member<M> {
         self.inner.membership.join_or_bootstrap(plan).await
     }
 
+    /// Describes what [`join_or_bootstrap`](Self::join_or_bootstrap) last waited for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn join_obstacle(&self) -> Option<String> {
+        self.inner.membership.join_obstacle.lock().clone()
+    }
+
     /// Adds `node`, which runs at `peer`, to the cluster. It joins as a learner and, if `voter` is
     /// set, is promoted once it has caught up. For an existing member with the same data directory,
     /// this updates the addresses and never demotes a voter. Can be called on any member.

@@ -91,11 +91,11 @@ impl<M: StateMachine> Member<M> {
     pub async fn failed(&self) -> MemberError {
         let mut ended = self.inner.state.ended.subscribe();
         let of_state = async {
-            match ended.wait_for(Option::is_some).await.as_deref() {
-                Ok(Some(error)) => error.clone(),
-                // Unreachable: `state` owns the sender and outlives this call.
-                _ => std::future::pending().await,
+            if let Ok(Some(error)) = ended.wait_for(Option::is_some).await.as_deref() {
+                return error.clone();
             }
+            // Unreachable: `state` owns the sender and outlives this call.
+            std::future::pending().await
         };
         tokio::select! {
             biased;

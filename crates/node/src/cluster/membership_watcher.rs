@@ -4,18 +4,12 @@ use crate::directory::IdentityWriter;
 use crate::machine::Member;
 use crate::settings::StoredSettings;
 use crate::{Failure, Lineage};
-use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError, NodeId};
+use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError};
+use sqlrep_host::duties::{ClusterWatch, enter_cluster};
 use sqlrep_service::TWO_VOTERS;
 use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-
-/// Interval between attempts to update the identity file.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Interval between checks for calls from a cluster in another mode.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The progress of a node in forming or joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +24,7 @@ pub enum JoinState {
 
 /// Updates this node when the cluster's ID, members or settings change.
 pub(crate) struct MembershipWatcher {
-    pub(crate) membership: watch::Receiver<Arc<Cluster>>,
-    pub(crate) tcp: Option<Arc<TcpTransport>>,
+    pub(crate) cluster: ClusterWatch,
     pub(crate) identity_writer: Arc<IdentityWriter>,
     /// The cluster ID stored in the data directory, or zero if there is none yet.
     pub(crate) stored_id: ClusterId,
@@ -49,34 +42,14 @@ impl MembershipWatcher {
     pub(crate) async fn run(mut self) {
         // After `recover --new-cluster`, the state has the old cluster ID until the log is
         // replayed.
-        let mut known = self.membership.borrow().id;
-        loop {
-            let cluster = self.membership.borrow_and_update().clone();
-            let is_old = cluster.id == known || Lineage(self.stored_id).is_survivor_of(cluster.id);
-            let keeps_stored_id = self.stored_id.0 != 0 && (is_old || cluster.id.0 == 0);
-            let name = if keeps_stored_id {
-                self.stored_id
-            } else {
-                cluster.id
-            };
-            known = cluster.id;
-            self.update_transport(&cluster, name);
+        let succeeds = |stored, applied| Lineage(stored).is_survivor_of(applied);
+        while let Some((cluster, name)) = self.cluster.next(self.stored_id, succeeds).await {
             self.warn_if_two_voters(&cluster);
             if cluster.id.0 != 0
                 && let Some(settings) = self.check_settings(&cluster)
             {
                 self.store(name, settings).await;
             }
-            if self.membership.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    fn update_transport(&self, cluster: &Cluster, name: ClusterId) {
-        let directory = |(node, member): (&NodeId, &ClusterMember)| (*node, member.peer.directory);
-        if let Some(tcp) = &self.tcp {
-            tcp.set_cluster(name, cluster.members.iter().map(directory).collect());
         }
     }
 
@@ -91,16 +64,13 @@ impl MembershipWatcher {
     }
 
     async fn store(&mut self, cluster: ClusterId, settings: StoredSettings) {
-        while self.stored_id != cluster || self.settings != settings {
+        if self.stored_id != cluster || self.settings != settings {
             let new = settings.clone();
-            let stored = self.identity_writer.update(move |identity| {
+            let stored = self.identity_writer.store(move |identity| {
                 (identity.cluster, identity.settings) = (cluster, new);
             });
-            if stored.await {
-                (self.stored_id, self.settings) = (cluster, settings.clone());
-            } else {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
+            stored.await;
+            (self.stored_id, self.settings) = (cluster, settings);
         }
     }
 
@@ -129,16 +99,7 @@ pub(crate) async fn join_cluster(
     called: Option<Arc<TcpTransport>>,
     state: watch::Sender<JoinState>,
 ) {
-    let entered = tokio::select! {
-        biased;
-        entered = Box::pin(member.join_or_bootstrap(plan)) => entered,
-        mode = wait_for_other_mode(called) => Err(MemberError::Refused {
-            what: format!(
-                "this node's cluster uses {mode} mode; start the node in that mode. If you are \
-                 changing the mode, a node of the old cluster is still running; stop it"
-            ),
-        }),
-    };
+    let entered = enter_cluster(&member, plan, called).await;
     state.send_replace(match entered {
         Ok(how) => {
             tracing::info!(?how, "this node is a cluster member");
@@ -146,20 +107,6 @@ pub(crate) async fn join_cluster(
         }
         Err(error) => JoinState::Refused(describe_join_error(&settings, &error)),
     });
-}
-
-/// Waits until a cluster in another mode calls. Its members can't send this node their addresses,
-/// because the handshake rejects them.
-async fn wait_for_other_mode(tcp: Option<Arc<TcpTransport>>) -> String {
-    let Some(tcp) = tcp else {
-        return std::future::pending().await;
-    };
-    loop {
-        if let Some(mode) = tcp.other_mode() {
-            return mode;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Describes why this node failed to join. `core` treats settings as opaque, so this function has

@@ -2,7 +2,7 @@
 
 use super::identity::Identity;
 use crate::{NodeError, NodeOptions, Platform};
-use sqlrep_disk::{Disk, DiskError, RealDisk, SyncFloor, SyncFloorDisk};
+use sqlrep_disk::{Disk, RealDisk, SyncFloor, SyncFloorDisk};
 use sqlrep_env::Env;
 use std::sync::Arc;
 
@@ -43,26 +43,4 @@ pub(crate) fn check_options(options: &NodeOptions, identity: &Identity) -> Resul
         )));
     }
     options.check_functions(identity.mode)
-}
-
-/// Fails if a directory without an `identity` file contains log or database files, which means that
-/// it is damaged or was partly deleted.
-pub(crate) fn check_no_data(disk: &dyn Disk) -> Result<(), NodeError> {
-    for directory in ["log", "db"] {
-        let held = match disk.list(directory) {
-            Ok(names) => !names.is_empty(),
-            Err(DiskError::NotFound { .. }) => false,
-            Err(error) => return Err(error.into()),
-        };
-        if held {
-            return Err(NodeError::Identity {
-                what: format!(
-                    "the file is missing, but {directory}/ contains data; restore the file from a \
-                     backup, or empty the directory and restart the node so that it rejoins its \
-                     cluster"
-                ),
-            });
-        }
-    }
-    Ok(())
 }

@@ -1,58 +1,19 @@
-//! The `identity` file, which records the node and cluster that a data directory belongs to.
-//!
-//! ```text
-//!   sqlrep identity 1
-//!   node 7702816680000000001
-//!   name db-0
-//!   directory 0123456789abcdef
-//!   mode statement
-//!   cluster 0000000000000000
-//!   proposed fedcba9876543210
-//!   settings {"page_bytes":4096,…}
-//!   switches {"foreign_keys":"true"}
-//!   checksum 0011223344556677
-//! ```
-//!
-//! - `name` is present if the node was given a name. Earlier releases ignore it.
-//! - `directory` is generated randomly when the directory is created, so that the cluster can
-//!   distinguish a wiped disk from the original. A copied directory has the same ID. The copy is
-//!   rejected while the original is running, but is indistinguishable if it replaces the original.
-//! - `cluster` is zero until the node belongs to a cluster.
-//! - `proposed` is the ID that this node gives to a cluster that it forms.
-//! - `switches` is present if the node's options name switches among the cluster settings. It lists
-//!   those that need no further action (see `settings_change`). Earlier releases ignore it.
-//! - `checksum` is the xxh3 hash of all preceding lines.
-//!
-//! # Invariants
-//!
-//! 1. The file is replaced atomically: a temporary file is written, synced and renamed, and then
-//!    the directory is synced.
-//! 2. The node, directory and mode never change once the file exists. Nor do the immutable
-//!    settings.
+//! A node's view of the `identity` file, whose format belongs to [`IdentityFile`].
 
-use super::replace::replace;
 use crate::settings::{StoredSettings, Values};
 use crate::{Mode, NodeError};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
-use sqlrep_disk::{Disk, DiskError, OpenMode};
-use sqlrep_env::{Actor, Executor};
-use std::fmt::Write;
-use std::sync::Arc;
-use tokio::sync::oneshot;
-use xxhash_rust::xxh3::xxh3_64;
+use sqlrep_disk::Disk;
+use sqlrep_host::duties::{self, IdentityFile};
 
-const FILE: &str = "identity";
-const FORMAT: &str = "sqlrep identity 1";
-
-/// The first line while the setting `databases` is on. Earlier releases reject it, before they
-/// could touch a data directory whose further databases they don't know.
-const FORMAT_WITH_DATABASES: &str = "sqlrep identity 2";
+/// The file's version while the setting `databases` is on. Earlier releases reject it, before they
+/// could touch a data directory whose named databases they don't know.
+const VERSION_WITH_DATABASES: u8 = 2;
 
 /// The same once the cluster has had replicated users.
-const FORMAT_WITH_USERS: &str = "sqlrep identity 3";
+const VERSION_WITH_USERS: u8 = 3;
 
-/// Maximum size of a valid identity file.
-const BYTES_MAX: u64 = 64 << 10;
+pub(crate) type IdentityWriter = duties::IdentityWriter<Identity>;
 
 /// The contents of the identity file.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,153 +30,51 @@ pub(crate) struct Identity {
 impl Identity {
     /// Reads the identity file. Returns `None` for a new data directory.
     pub(crate) fn load(disk: &dyn Disk) -> Result<Option<Self>, NodeError> {
-        let file = match disk.open(FILE, OpenMode::Existing) {
-            Ok(file) => file,
-            Err(DiskError::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
-        let size = file.size()?;
-        if size > BYTES_MAX {
-            return Err(damaged(format!("the file is too large ({size} bytes)")));
-        }
-        let mut bytes = vec![0; usize::try_from(size).expect("the size was checked above")];
-        file.read_exact_at(0, &mut bytes)?;
-        Self::decode(&bytes).map(Some)
+        IdentityFile::load(disk)?.map(Self::from_file).transpose()
     }
 
-    /// Writes the identity file durably (invariant 1).
+    /// Replaces the identity file atomically and durably.
     pub(crate) fn save(&self, disk: &dyn Disk) -> Result<(), NodeError> {
-        replace(disk, FILE, self.encode().as_bytes())
+        Ok(self.to_file().save(disk)?)
     }
 
-    fn encode(&self) -> String {
-        let settings = self.settings.encode();
-        let settings = String::from_utf8(settings).expect("JSON is UTF-8");
-        let name = self.node.text();
-        let name = name.map_or_else(String::new, |name| format!("name {name}\n"));
-        let format = match self.settings.databases {
-            _ if self.settings.has_users => FORMAT_WITH_USERS,
-            true => FORMAT_WITH_DATABASES,
-            false => FORMAT,
-        };
-        let mut text = format!(
-            "{format}\nnode {}\n{name}directory {}\nmode {}\ncluster {}\nproposed {}\nsettings {settings}\n",
-            self.node.get(),
-            self.directory,
-            self.mode,
-            self.cluster,
-            self.proposed
-        );
-        if !self.switches.is_empty() {
-            let switches = serde_json::to_string(&self.switches).expect("strings serialize");
-            writeln!(text, "switches {switches}").expect("writing to a String cannot fail");
+    pub(crate) fn to_file(&self) -> IdentityFile {
+        let switches = || serde_json::to_string(&self.switches).expect("strings serialize");
+        IdentityFile {
+            version: match self.settings.databases {
+                _ if self.settings.has_users => VERSION_WITH_USERS,
+                true => VERSION_WITH_DATABASES,
+                false => 1,
+            },
+            node: self.node,
+            directory: self.directory,
+            mode: self.mode.to_string(),
+            cluster: self.cluster,
+            proposed: self.proposed,
+            settings: String::from_utf8(self.settings.encode()).expect("JSON is UTF-8"),
+            switches: (!self.switches.is_empty()).then(switches),
         }
-        let checksum = xxh3_64(text.as_bytes());
-        writeln!(text, "checksum {checksum:016x}").expect("writing to a String cannot fail");
-        text
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
-        let text =
-            std::str::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
-        match text.lines().next() {
-            Some(FORMAT | FORMAT_WITH_DATABASES | FORMAT_WITH_USERS) => {}
-            first => {
-                let first = first.unwrap_or_default();
-                return Err(damaged(format!(
-                    "the file begins with {first:?}, but this release reads {FORMAT:?} to \
-                     {FORMAT_WITH_USERS:?}"
-                )));
-            }
+    fn from_file(file: IdentityFile) -> Result<Self, NodeError> {
+        if file.is_hosted() {
+            return Err(NodeError::refused(
+                "this data directory belongs to a program that uses the crate sqlrep-host; open it \
+                 with that program, or choose another --data-dir",
+            ));
         }
-        check_sum(text)?;
-        let number = |name| hex(field(text, name)?, name);
-        let node = field(text, "node")?;
-        let node = node.parse().ok().and_then(NodeId::new);
-        if let Ok(name) = field(text, "name") {
-            // Register the name for display. If it is invalid, the node is shown by its number.
-            NodeId::named(name).ok();
-        }
-        let switches = serde_json::from_str(field(text, "switches").unwrap_or("{}"));
+        let switches = serde_json::from_str(file.switches.as_deref().unwrap_or("{}"));
         Ok(Self {
-            switches: switches.map_err(|_| damaged("the switches are not a JSON object"))?,
-            node: node.ok_or_else(|| damaged("the node ID is not a number below 2^63"))?,
-            directory: DirectoryId(number("directory")?),
-            mode: field(text, "mode")?.parse()?,
-            cluster: ClusterId(number("cluster")?),
-            proposed: ClusterId(number("proposed")?),
-            settings: StoredSettings::decode(field(text, "settings")?.as_bytes())?,
+            switches: switches.map_err(|_| NodeError::Identity {
+                what: "the switches are not a JSON object".to_owned(),
+            })?,
+            node: file.node,
+            directory: file.directory,
+            mode: file.mode.parse()?,
+            cluster: file.cluster,
+            proposed: file.proposed,
+            settings: StoredSettings::decode(file.settings.as_bytes())?,
         })
-    }
-}
-
-/// Updates the identity file of a running node on a dedicated worker.
-pub(crate) struct IdentityWriter(Actor<(Arc<dyn Disk>, Identity)>);
-
-/// Capacity of the worker's queue. Updates are rare: the cluster ID is set once, and settings
-/// change occasionally.
-const UPDATES_MAX: usize = 4;
-
-impl IdentityWriter {
-    pub(crate) fn start(executor: &dyn Executor, disk: Arc<dyn Disk>, identity: Identity) -> Self {
-        Self(Actor::start(
-            executor,
-            "identity",
-            UPDATES_MAX,
-            (disk, identity),
-        ))
-    }
-
-    /// Applies `change` to the file. Returns `false` on failure, leaving the file unchanged.
-    pub(crate) async fn update(&self, change: impl FnOnce(&mut Identity) + Send + 'static) -> bool {
-        let (sender, receiver) = oneshot::channel();
-        let queued = self.0.send(move |(disk, identity)| {
-            let mut changed = identity.clone();
-            change(&mut changed);
-            let saved = changed.save(&**disk);
-            match &saved {
-                Ok(()) => *identity = changed,
-                Err(error) => {
-                    tracing::error!(
-                        %error,
-                        "failed to write the cluster ID and settings to the data directory; \
-                         retrying"
-                    );
-                }
-            }
-            // The send fails only if the caller has stopped waiting.
-            sender.send(saved.is_ok()).ok();
-        });
-        queued.is_ok() && receiver.await.unwrap_or(false)
-    }
-}
-
-fn damaged(what: impl Into<String>) -> NodeError {
-    NodeError::Identity { what: what.into() }
-}
-
-fn field<'a>(text: &'a str, name: &str) -> Result<&'a str, NodeError> {
-    let value = |line: &'a str| line.strip_prefix(name)?.strip_prefix(' ');
-    let found = text.lines().find_map(value);
-    found.ok_or_else(|| damaged(format!("the {name} line is missing")))
-}
-
-fn hex(digits: &str, name: &str) -> Result<u64, NodeError> {
-    u64::from_str_radix(digits, 16)
-        .map_err(|_| damaged(format!("the {name} value is not a hexadecimal number")))
-}
-
-fn check_sum(text: &str) -> Result<(), NodeError> {
-    let end = text.rfind("checksum ");
-    let end = end.ok_or_else(|| damaged("the checksum line is missing"))?;
-    let written = hex(field(&text[end..], "checksum")?, "checksum")?;
-    if written == xxh3_64(&text.as_bytes()[..end]) {
-        Ok(())
-    } else {
-        Err(damaged(
-            "checksum mismatch; restore the file from a backup, or empty the directory and \
-             restart the node so that it rejoins its cluster",
-        ))
     }
 }
 
@@ -224,6 +83,24 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use sqlrep_disk::{Fault, Loss, SimulatedDisk};
+
+    impl Identity {
+        fn encode(&self) -> String {
+            self.to_file().encode()
+        }
+
+        fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
+            Self::from_file(IdentityFile::decode(bytes)?)
+        }
+    }
+
+    #[test]
+    fn the_directory_of_a_host_is_rejected() {
+        let mut file = identity().to_file();
+        file.mode = "hosted-page".to_owned();
+        let error = Identity::from_file(file).unwrap_err().to_string();
+        assert!(error.contains("sqlrep-host"), "{error}");
+    }
 
     fn identity() -> Identity {
         Identity {

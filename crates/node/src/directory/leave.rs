@@ -9,10 +9,10 @@
 //! addresses of the remaining members in the file `rejoin`. Otherwise its next start would form a
 //! second cluster.
 
-use super::replace::replace;
 use crate::NodeError;
 use sqlrep_core::ClusterId;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
+use sqlrep_host::duties::replace;
 
 const MARK: &str = "left";
 
@@ -39,7 +39,7 @@ const REJOIN_BYTES_MAX: u64 = 256 << 10;
 /// [`empty`].
 pub(crate) fn save_members(disk: &dyn Disk, addresses: &[String]) -> Result<(), NodeError> {
     let lines: String = addresses.iter().flat_map(|one| [one, "\n"]).collect();
-    replace(disk, REJOIN, lines.as_bytes())
+    Ok(replace(disk, REJOIN, lines.as_bytes())?)
 }
 
 /// Returns the member addresses of the node's former cluster, or an empty list if the node has not

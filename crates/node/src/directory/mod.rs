@@ -3,14 +3,11 @@
 mod checks;
 mod identity;
 pub(crate) mod leave;
-mod locked_disk;
-mod replace;
 
-pub(crate) use checks::{check_no_data, check_options, platform};
+pub(crate) use checks::{check_options, platform};
 pub(crate) use identity::{Identity, IdentityWriter};
 pub(crate) use leave::REQUEST_FILE;
-pub(crate) use locked_disk::DirectoryLock;
-pub(crate) use replace::replace;
+pub(crate) use sqlrep_host::duties::{DirectoryLock, check_no_data, replace};
 
 use crate::NodeError;
 use sqlrep_disk::{Disk, RealDisk};

@@ -12,19 +12,17 @@ use crate::machine::Machine;
 use crate::service::Replay;
 use crate::settings::{SharedSettings, StoredSettings, Values, switch_rules};
 use crate::{Failure, Mode, Net, NodeError, NodeOptions, extensions, recovery};
-use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
+use sqlrep_core::{EntryId, LogStore, StateMachine};
 use sqlrep_disk::Disk;
 use sqlrep_env::Env;
-use sqlrep_raft_log::{LogIdentity, RaftLog};
+use sqlrep_host::duties::{self, IdentityFile};
+use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::Replica;
 use sqlrep_service::ExtensionFile;
 use sqlrep_store::{PageSize, Store, StoreError};
 use sqlrep_vfs::Engine;
 use std::sync::Arc;
 use tokio::sync::watch;
-
-/// The subdirectories of a data directory.
-const DIRECTORIES: [&str; 3] = ["log", "db", "tmp"];
 
 /// An open data directory.
 pub(crate) struct Opened {
@@ -72,10 +70,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     leave::finish(&*disk)?;
     let (functions, extensions) = extensions::open(options, &*disk)?;
     let (identity, setting_options) = identity(options, &*disk, &env)?;
-    for directory in DIRECTORIES {
-        disk.create_dir(directory)?;
-    }
-    disk.sync_dir("")?;
+    duties::create_subdirectories(&*disk)?;
     let store = store(options, &disk, &identity)?;
     let (log, failed) = log(options, &disk, &env, &identity)?;
     let bytes_max = options.change_feed_bytes_max;
@@ -87,7 +82,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     let shared_settings = SharedSettings::new(identity.settings.clone());
     let machine = Machine::open(identity.mode, replica.clone(), shared_settings.clone());
     let machine = Arc::new(machine.map_err(|source| NodeError::Database { source })?);
-    check_log_present(&*log, &*machine, &identity)?;
+    duties::check_log_present(&*log, &*machine, &identity.to_file())?;
     recovery::follow(&disk, &machine, log.state().last)?;
     let replay = replay(&log, &*machine);
     Ok(Opened {
@@ -157,31 +152,20 @@ fn identity(
     Ok((identity, setting_options))
 }
 
-/// Upper bound for generated node IDs. They have at most eight digits so that they are easy to
-/// type.
-const GENERATED_ID_LIMIT: u64 = 100_000_000;
-
 fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
     let settings = StoredSettings::for_new_cluster(options.rules_max);
     let settings = settings.with(&options.cluster_settings)?;
-    // Generated IDs must be nonzero, because zero means "none".
-    let random = || env.entropy.next() | 1;
-    let name = NodeId::new(random() % GENERATED_ID_LIMIT).expect("the ID is far below 2^63");
-    let name = options.new_name().unwrap_or(name);
     // A transport supplied by the application expects exactly the ID that the application
     // configured.
     let network = options.surroundings.as_ref().map(|own| &own.network);
     let has_links = matches!(network, Some(Net::Links(_)));
+    let new = IdentityFile::generate(&*env.entropy, options.new_name(), has_links);
     Ok(Identity {
-        node: if has_links {
-            name
-        } else {
-            name.for_directory(random())
-        },
-        directory: DirectoryId(random()),
+        node: new.node,
+        directory: new.directory,
         mode: options.mode.unwrap_or(Mode::DEFAULT),
-        cluster: ClusterId(0),
-        proposed: crate::Lineage::new_cluster(random()),
+        cluster: new.cluster,
+        proposed: crate::Lineage::new_cluster(new.proposed.0),
         settings,
         switches: Values::new(),
     })
@@ -216,47 +200,12 @@ fn log(
         cache_bytes_max: options.log_cache_bytes_max,
         ..sqlrep_raft_log::Options::default()
     };
-    let whose = LogIdentity {
-        node: identity.node,
-        directory: identity.directory,
-    };
-    let log = RaftLog::open(disk.clone(), env, options, whose);
-    let log = log.map_err(|source| NodeError::Log {
-        source: Box::new(source),
-    })?;
-    let (sender, failed) = watch::channel(None);
-    log.on_failure(Box::new(move |error| {
-        sender.send_replace(Some(Failure::of_log(error)));
-    }));
-    Ok((log, failed))
-}
-
-/// Fails if the directory belongs to a cluster member but its log is missing.
-///
-/// A node that has lost its vote could vote twice in one term. The cluster would also rely on
-/// entries that the node acknowledged but no longer has (safety rule 6: two slots). A database with
-/// applied entries, or a stored cluster ID, proves that the node was a member.
-fn check_log_present(
-    log: &dyn LogStore,
-    machine: &impl StateMachine,
-    identity: &Identity,
-) -> Result<(), NodeError> {
-    if log.state().vote.is_some() {
-        return Ok(());
-    }
-    let evidence = match machine.durable().id {
-        Some(held) => format!("db/ contains entries up to {}", held.index),
-        None if identity.cluster.0 != 0 => {
-            let Identity { node, cluster, .. } = identity;
-            format!("the directory belongs to node {node} of cluster {cluster}")
-        }
-        None => return Ok(()),
-    };
-    Err(NodeError::Log {
-        source: format!(
-            "log/ is empty, but {evidence}: the log and this node's vote are lost; empty the \
-             directory and restart the node so that it rejoins its cluster"
-        )
-        .into(),
-    })
+    let identity = identity.to_file();
+    Ok(duties::open_log(
+        disk,
+        env,
+        options,
+        &identity,
+        Failure::of_log,
+    )?)
 }

@@ -6,17 +6,18 @@ use super::handle::Node;
 use super::open::{Opened, explain_denial, open};
 use crate::backup::{self, BackupThread, TenantTracker, Tracker};
 use crate::cluster::{MembershipWatcher, join_cluster};
-use crate::directory::{IdentityWriter, leave};
-use crate::machine::{Machine, Member};
+use crate::directory::{Identity, IdentityWriter, leave};
+use crate::machine::{Kind, Machine, Member};
 use crate::mount::PagesStop;
-use crate::peer::{Authorizer, Peers, rules, sql_memory};
+use crate::peer::{Authorizer, Peers, rules};
 use crate::recovery::peers;
 use crate::service::{NodeService, PeerHandler};
 use crate::{JoinState, Net, NodeError, NodeOptions, extensions, initial_data, mirror, rendezvous};
 use futures_util::future::BoxFuture;
 use sqlrep_core::{
-    BootstrapPlan, Genesis, LogStore, MemberError, PanicAlarm, Parts, Peer, PeerService, Transport,
+    BootstrapPlan, Genesis, LogStore, PanicAlarm, Parts, Peer, PeerService, Transport,
 };
+use sqlrep_host::duties::{self, ClusterWatch};
 use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -84,14 +85,12 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let handler = Arc::new(PeerHandler::new(authorizer));
     let parts = parts(&options, &opened, &network, handler.clone());
     let member = Box::pin(Member::start(parts)).await;
-    let member = member.map_err(|error| cause(&opened, error))?;
-    rules::follow(
-        &opened.machine,
-        options.rules_max,
-        &member,
-        network.tcp.as_ref(),
-    );
-    sql_memory::follow(&opened.replica, &member, network.tcp.as_ref());
+    let member = member.map_err(|error| duties::explain_start_failure(&opened.log, error))?;
+    let tcp = network.tcp.as_ref();
+    if let Kind::Statement(machine) = &opened.machine.kind {
+        duties::follow_rules(machine, options.rules_max, &member, tcp);
+    }
+    duties::follow_sql_memory(&opened.replica, &member, tcp);
     let peers = Peers {
         node: opened.identity.node,
         member,
@@ -101,17 +100,6 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let service = Arc::new(node_service(&options, &opened, peers, &network.peer)?);
     handler.attach(&service);
     Ok(run(&options, opened, network, plan, service, tracker))
-}
-
-/// Returns the root cause of a failure to start Raft. Raft reduces storage errors to text, so the
-/// log's own error is preferred.
-fn cause(opened: &Opened, error: MemberError) -> NodeError {
-    match opened.log.failed() {
-        Some(failed) => NodeError::Log {
-            source: Box::new(failed),
-        },
-        None => error.into(),
-    }
 }
 
 fn parts(
@@ -166,14 +154,14 @@ fn run(
     let called = network.tcp.clone().filter(|_| awaits_calls);
     let (settings_failure, settings_failed) = watch::channel(None);
     let watcher = MembershipWatcher {
-        membership: member.membership(),
-        tcp: network.tcp,
+        cluster: ClusterWatch::new(member.membership(), network.tcp),
         stored_id: identity.cluster,
         settings: settings.clone(),
         identity_writer: Arc::new(IdentityWriter::start(
             &*env.executor,
             disk.clone(),
             identity,
+            Identity::to_file,
         )),
         has_two_voters: false,
         failed: settings_failure,

@@ -2,40 +2,18 @@
 
 use super::handle::Node;
 use crate::directory::leave;
-use crate::machine::Machine;
 use crate::{LastNode, NodeError};
 use futures_util::future::BoxFuture;
 use sqlrep_backup::BackupError;
-use sqlrep_core::{
-    CheckpointStep, EntryId, LogStore, MachineError, MemberError, NodeId, StateMachine, Transport,
-};
-use sqlrep_env::Actor;
+use sqlrep_core::{MemberError, NodeId, Transport};
+use sqlrep_host::duties::checkpoint_and_close;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Time after which a stopping node leaves its checkpoint to the next start. Thousands of changed
 /// databases can take minutes on a slow disk, and service managers don't wait that long.
 const CHECKPOINT_MAX: Duration = Duration::from_secs(20);
-
-fn last_checkpoint(
-    machine: &Machine,
-    durable: EntryId,
-    time_max: Duration,
-) -> Result<(), MachineError> {
-    let clock = &machine.replica().env().clock;
-    let began = clock.now();
-    while let CheckpointStep::More { .. } = machine.checkpoint_step(durable, true)? {
-        if clock.now().since(began) >= time_max {
-            tracing::warn!(
-                "the checkpoint at shutdown takes too long; the next start continues it"
-            );
-            break;
-        }
-    }
-    Ok(())
-}
 
 impl Node {
     /// Rolls back open sessions, transfers leadership and stops Raft. From then on, other nodes
@@ -131,26 +109,13 @@ impl Node {
         } else {
             Duration::MAX
         };
-        let (machine, log) = (self.machine.clone(), self.log.clone());
-        let (sender, receiver) = oneshot::channel();
-        let last = Actor::start(&*self.env.executor, "stop", 1, ());
-        let queued = last.send(move |()| {
-            // Never checkpoint a quarantined state (safety rule 16: repair below Raft).
-            if trusted
-                && let Some(durable) = log.durable()
-                && let Err(error) = last_checkpoint(&machine, durable, time_max)
-            {
-                tracing::warn!(
-                    %error,
-                    "failed to checkpoint at shutdown; the next start will replay the log"
-                );
-            }
-            log.close(Box::new(move || {
-                sender.send(()).ok();
-            }));
-        });
-        assert_eq!(queued, Ok(()), "the queue of a new worker cannot be full");
-        receiver.await.ok();
+        let machine = trusted.then(|| self.machine.clone());
+        if let Err(error) = checkpoint_and_close(machine, &self.log, &self.env, time_max).await {
+            tracing::warn!(
+                %error,
+                "failed to checkpoint at shutdown; the next start will replay the log"
+            );
+        }
         if self.left.load(Ordering::Acquire)
             && let Err(error) = self.empty_directory()
         {

@@ -10,7 +10,6 @@ mod peers;
 mod rewind_calls;
 pub(crate) mod rules;
 mod singleton_calls;
-pub(crate) mod sql_memory;
 mod writer_calls;
 
 pub(crate) use advertised::AdvertisedAddresses;

@@ -7,23 +7,16 @@
 //! rules.
 
 use super::peers::Peers;
-use crate::machine::{Kind, Machine, Member};
 use crate::settings::{StoredSettings, switch_rules};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
+use sqlrep_host::duties::common_rules;
 use sqlrep_sql::Rules;
-use sqlrep_transport_tcp::{Capabilities, TcpTransport};
-use std::sync::Arc;
+use sqlrep_transport_tcp::Capabilities;
 use std::time::Duration;
 
 /// Timeout for contacting a member in order to learn its release.
 const CONTACT_MAX: Duration = Duration::from_secs(2);
-
-/// Returns the newest rules that both this node and `peer` support, or `None` if `peer` announces
-/// no rules.
-fn common_rules(peer: Capabilities) -> Option<Rules> {
-    Rules::from_number(peer.rules?.min(Rules::default().number()))
-}
 
 /// Adds the commit to the version that a member reports, if it runs one of the first three
 /// releases. They all report the same version and no commit, but support different rules.
@@ -198,32 +191,6 @@ impl Peers {
             )),
         }
     }
-}
-
-/// Lets the state machine, while this node is the leader, look up the rules that all members
-/// support. Without handshakes, all members are assumed to run this release.
-pub(crate) fn follow(
-    machine: &Machine,
-    own: Rules,
-    member: &Member,
-    tcp: Option<&Arc<TcpTransport>>,
-) {
-    let Kind::Statement(machine) = &machine.kind else {
-        return;
-    };
-    let (cluster, tcp) = (member.membership(), tcp.map(Arc::downgrade));
-    let this = member.status().node;
-    machine.set_rules_provider(move || {
-        let Some(tcp) = &tcp else { return Some(own) };
-        let tcp = tcp.upgrade()?;
-        let cluster = cluster.borrow().clone();
-        let others = cluster.members.keys().filter(|node| **node != this);
-        let mut known = own;
-        for node in others {
-            known = known.min(common_rules(tcp.capabilities_of(*node)?)?);
-        }
-        Some(known)
-    });
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ impl SkippedEntries {
     }
 
     pub(super) fn save(&self, disk: &dyn Disk) -> Result<(), NodeError> {
-        replace(disk, FILE, self.encode().as_bytes())
+        Ok(replace(disk, FILE, self.encode().as_bytes())?)
     }
 
     pub(super) fn add(mut self, id: EntryId) -> Self {

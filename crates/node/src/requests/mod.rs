@@ -6,5 +6,6 @@ mod queries;
 mod writes;
 
 pub(crate) use gate::{Closed, Gate};
-pub(crate) use queries::{Queries, handle_read_failure};
+pub(crate) use queries::Queries;
+pub(crate) use sqlrep_host::duties::handle_read_failure;
 pub(crate) use writes::Writes;

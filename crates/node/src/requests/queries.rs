@@ -14,7 +14,6 @@
 
 use super::gate::Gate;
 use crate::inline::inline_queries_max;
-use crate::machine::Member;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers};
 use crate::timeouts::explain_query_limit;
 use crate::{QUERY_RUN_MAX, QUERY_WAIT_MAX};
@@ -22,7 +21,8 @@ use sqlrep_core::{
     EntryId, NodeId, PeerError, ReadBound, ReadError, ReadLevel, ReadPermit, access_check,
 };
 use sqlrep_env::{Clock, Latency, MemoryBudget};
-use sqlrep_replica::{QueryJob, ReadOnlyJob, Readers, ReplicaError};
+use sqlrep_host::duties::{handle_read_failure, read_on_worker};
+use sqlrep_replica::{ReadOnlyJob, Readers};
 use sqlrep_service::{QueryOptions, Response};
 use sqlrep_sql::{ReadLimits, Reply, Request};
 use std::sync::Arc;
@@ -224,24 +224,11 @@ impl Queries {
         {
             return response.map_err(|error| handle_read_failure(&self.peers.member, error));
         }
-        let (sender, receiver) = oneshot::channel();
-        let job = QueryJob {
-            request: request.clone(),
-            limits,
-            done: Box::new(move |outcome| {
-                // The send fails only if the client has disconnected.
-                sender.send(outcome).ok();
-            }),
-        };
-        // Dropping this future drops the ticket, which frees the queue slot or the reader.
-        let queued = self.readers.query(job);
-        let _ticket = queued.map_err(|_| ReadError::Overloaded)?;
-        match receiver.await {
-            Ok(Ok(reply)) if has_own_limit => Ok(reply),
-            Ok(Ok(reply)) => Ok(explain_query_limit(reply)),
-            Ok(Err(error)) => Err(handle_read_failure(&self.peers.member, error)),
-            Err(_) => Err(ReadError::Stopped),
-        }
+        let reply = read_on_worker(&self.peers.member, &self.readers, request, limits).await?;
+        Ok(match has_own_limit {
+            true => reply,
+            false => explain_query_limit(reply),
+        })
     }
 
     /// Forwards a query to the leader, and counts that in `forwards` if the leader may have run it.
@@ -289,20 +276,4 @@ impl Queries {
         let known = self.peers.member.status().leader;
         known.is_some_and(|known| known != leader)
     }
-}
-
-/// Converts a reader's failure into a read error. Corrupt or unreadable pages take this node out of
-/// service, because a later query might read a bad page that looks valid (safety rule 7: page
-/// hashes).
-pub(crate) fn handle_read_failure(member: &Member, error: ReplicaError) -> ReadError {
-    let what = error.to_string();
-    if error.is_damage() {
-        member.distrust(&error.into());
-        return ReadError::Quarantined;
-    }
-    if error.is_unreadable() {
-        member.suspend(&error.into());
-        return ReadError::Quarantined;
-    }
-    ReadError::Failed { what }
 }

@@ -9,11 +9,11 @@ use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// The lock on a data directory. Dropping it waits for the changes in progress, but not for syncs.
-pub(crate) struct DirectoryLock(Arc<Fence>);
+pub struct DirectoryLock(Arc<Fence>);
 
 impl DirectoryLock {
     /// Locks `disk`. The returned disk and its files reject changes once the lock is dropped.
-    pub(crate) fn acquire(disk: Arc<dyn Disk>) -> Result<(Arc<dyn Disk>, Self), DiskError> {
+    pub fn acquire(disk: Arc<dyn Disk>) -> Result<(Arc<dyn Disk>, Self), DiskError> {
         let fence = Arc::new(Fence(RwLock::new(Some(disk.lock()?))));
         let lock = Self(fence.clone());
         Ok((Arc::new(LockedDisk { disk, fence }), lock))

@@ -1,0 +1,252 @@
+//! Configures and starts a host.
+
+use crate::directory::{Directory, Kind};
+use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter};
+use crate::{Host, HostError};
+use sqlrep_access::Trust;
+use sqlrep_core::{
+    BootstrapPlan, ClusterId, Genesis, KeyLimits, LogStore, Member, NoPeerService, PanicAlarm,
+    Parts, Peer, Settings, StateMachine, StorageError,
+};
+use sqlrep_transport_tcp::{
+    Identity, LinkTls, Listener, Options, Sockets, TcpTransport, TlsSockets, system_sockets,
+};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// A node waits for the others for as long as it runs.
+const JOIN_WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// The configuration of one node. The same configuration restarts it.
+///
+/// Starting a node blocks the calling task while it opens the directory. It doesn't wait for the
+/// other nodes; the first write or read does. Without [`cluster`](Self::cluster) or
+/// [`join`](Self::join), a new node forms a cluster alone.
+#[must_use]
+pub struct Builder {
+    directory: PathBuf,
+    address: String,
+    listen: Option<String>,
+    join: Vec<String>,
+    is_founder: bool,
+    sockets: Arc<dyn Sockets>,
+    secret: Option<PathBuf>,
+    tuning: Settings,
+}
+
+impl Builder {
+    /// Describes a node that keeps its data in `directory`, which is created if necessary, and that
+    /// the other nodes reach at `address`, such as `10.0.0.1:7001`.
+    ///
+    /// Anyone who can connect to that address has full access, unless you set a
+    /// [`secret_file`](Self::secret_file).
+    pub fn new(directory: impl Into<PathBuf>, address: impl Into<String>) -> Self {
+        Self {
+            directory: directory.into(),
+            address: address.into(),
+            listen: None,
+            join: Vec::new(),
+            is_founder: false,
+            sockets: system_sockets(&Options::default()),
+            secret: None,
+            tuning: Settings::default(),
+        }
+    }
+
+    /// Lists the addresses of all founding nodes, including this one. They form a cluster once all
+    /// of them run. If the cluster exists, a node with an empty directory joins it, and replaces
+    /// the member that had its address.
+    pub fn cluster(self, addresses: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        Self {
+            is_founder: true,
+            ..self.join(addresses)
+        }
+    }
+
+    /// Adds this node as a voter to the existing cluster at any of these addresses.
+    pub fn join(mut self, addresses: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        self.join = Vec::from_iter(addresses.into_iter().map(|it| it.as_ref().to_owned()));
+        self.is_founder = false;
+        self
+    }
+
+    /// Listens on `address`, such as `0.0.0.0:7001`, instead of the one that the other nodes use.
+    pub fn listen(mut self, address: impl Into<String>) -> Self {
+        self.listen = Some(address.into());
+        self
+    }
+
+    /// Encrypts the traffic between nodes, and admits only nodes whose file has the same secret,
+    /// such as the output of `openssl rand -hex 32`.
+    pub fn secret_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.secret = Some(path.into());
+        self
+    }
+
+    /// Replaces TCP with your own sockets, or with [`TlsSockets`] that have your certificates.
+    pub fn sockets(mut self, sockets: Arc<dyn Sockets>) -> Self {
+        self.sockets = sockets;
+        self
+    }
+
+    /// Sets Raft's timeouts and limits, such as [`Settings::wide`] for slow disks or networks.
+    pub fn tuning(mut self, tuning: Settings) -> Self {
+        self.tuning = tuning;
+        self
+    }
+
+    /// Starts a host of the state machine that `open` returns.
+    pub(crate) async fn start_with<M: StateMachine>(
+        mut self,
+        kind: Kind,
+        open: impl FnOnce(&Directory) -> Result<M, HostError>,
+    ) -> Result<Host<M>, HostError> {
+        self.check()?;
+        if let Some(secret) = self.secret.take() {
+            let tls = LinkTls::mutual(sqlrep_access::Identity::Secret(secret), Trust::default());
+            let tls = tls.map_err(|error| HostError::Invalid(error.to_string()))?;
+            self.sockets = Arc::new(TlsSockets::over(self.sockets, tls));
+        }
+        let directory = Directory::lock(&self.directory)?;
+        let listen = self.listen.as_ref().unwrap_or(&self.address);
+        let listener = duties::bind(&*self.sockets, listen).await?;
+        let identity = directory.identify(&kind, &self.address)?;
+        let machine = Arc::new(open(&directory)?);
+        let Directory { disk, env, .. } = &directory;
+        let options = sqlrep_raft_log::Options::default();
+        let (log, log_failure) =
+            duties::open_log(disk, env, options, &identity, StorageError::clone)?;
+        duties::check_log_present(&*log, &*machine, &identity)?;
+
+        // The transport and the member adopt this alarm.
+        let alarm = PanicAlarm::default();
+        let tcp = alarm.enter(|| self.transport(listener, &identity, &kind));
+        let (plan, settings) = (self.plan(&identity), self.settings(&kind));
+        let request_bytes_max = settings.request_bytes_max;
+        let parts = Parts {
+            node: identity.node,
+            directory: identity.directory,
+            machine: machine.clone(),
+            log: log.clone(),
+            transport: tcp.clone(),
+            service: Arc::new(NoPeerService),
+            genesis: Some(Genesis {
+                cluster: identity.proposed,
+                settings: plan.settings.clone(),
+            }),
+            keys: KeyLimits::default(),
+            env: env.clone(),
+            settings,
+        };
+        let member = alarm.watch(Box::pin(Member::start(parts))).await;
+        let member = member.map_err(|error| duties::explain_start_failure(&log, error))?;
+
+        let mut tasks = JoinSet::new();
+        let cluster = ClusterWatch::new(member.membership(), Some(tcp.clone()));
+        let stored = identity.cluster;
+        let writer = IdentityWriter::start(&*env.executor, disk.clone(), identity, Clone::clone);
+        tasks.spawn(alarm.watch(store_cluster_id(cluster, writer, stored)));
+        let called = (plan.join.is_empty() && log.state().last.is_none()).then(|| tcp.clone());
+        let ((sender, joined), joining) = (watch::channel(None), member.clone());
+        tasks.spawn(alarm.watch(async move {
+            sender.send_replace(Some(duties::enter_cluster(&joining, plan, called).await));
+        }));
+        Ok(Host {
+            member,
+            machine,
+            tcp,
+            log,
+            log_failure,
+            joined,
+            tasks,
+            request_bytes_max,
+            directory,
+        })
+    }
+
+    fn check(&self) -> Result<(), HostError> {
+        let address = &self.address;
+        let is_wildcard = address
+            .parse()
+            .is_ok_and(|it: SocketAddr| it.ip().is_unspecified());
+        if is_wildcard || address.ends_with(":0") {
+            return Err(HostError::Invalid(format!(
+                "the other nodes can't reach this node at {address}; name a host and a fixed port, \
+                 and pass a wildcard address to Builder::listen"
+            )));
+        }
+        if self.is_founder && !self.join.contains(address) {
+            return Err(HostError::Invalid(format!(
+                "the cluster's addresses {:?} lack this node's address {address}; list it, or use \
+                 Builder::join to add a node to an existing cluster",
+                self.join
+            )));
+        }
+        Ok(())
+    }
+
+    fn transport(
+        &self,
+        listener: Box<dyn Listener>,
+        identity: &IdentityFile,
+        kind: &Kind,
+    ) -> Arc<TcpTransport> {
+        let own = Identity {
+            node: identity.node,
+            directory: identity.directory,
+            mode: identity.mode.clone(),
+            engine: kind.engine.0.clone(),
+            engine_digest: kind.engine.1,
+            release: kind
+                .capabilities
+                .encode(concat!("v", env!("CARGO_PKG_VERSION")), None),
+        };
+        let (sockets, cluster) = (self.sockets.clone(), (identity.cluster, None));
+        TcpTransport::in_cluster(sockets, listener, own, cluster, Options::default())
+    }
+
+    fn plan(&self, identity: &IdentityFile) -> BootstrapPlan {
+        let peer = Peer {
+            raft: self.address.clone(),
+            directory: identity.directory,
+            ..Peer::default()
+        };
+        let founders = u32::try_from(self.join.len()).unwrap_or(u32::MAX);
+        BootstrapPlan {
+            own: (identity.node, peer.with_node_name(identity.node)),
+            join: self.join.clone(),
+            expect: self.is_founder.then_some(founders),
+            voter: true,
+            mode: identity.mode.clone(),
+            settings: identity.settings.clone().into(),
+            wait_max: JOIN_WAIT_MAX,
+        }
+    }
+
+    fn settings(&self, kind: &Kind) -> Settings {
+        let mut settings = self.tuning.clone();
+        let rejoin_wait_ms = u64::try_from(duties::REJOIN_WAIT.as_millis()).unwrap_or(u64::MAX);
+        settings.rejoin_wait_ms = settings.rejoin_wait_ms.max(rejoin_wait_ms);
+        // A member that has moved is known by the name of its first address.
+        settings.node_id_is_random = true;
+        settings.request_bytes_max = settings.request_bytes_max.min(kind.request_bytes_max);
+        settings
+    }
+}
+
+async fn store_cluster_id(
+    mut cluster: ClusterWatch,
+    writer: IdentityWriter<IdentityFile>,
+    mut stored: ClusterId,
+) {
+    while let Some((_, id)) = cluster.next(stored, |_, _| false).await {
+        if id != stored {
+            writer.store(move |identity| identity.cluster = id).await;
+            stored = id;
+        }
+    }
+}

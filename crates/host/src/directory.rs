@@ -1,0 +1,68 @@
+//! The data directory of a host.
+
+use crate::HostError;
+use crate::duties::{self, DirectoryLock, IdentityFile};
+use sqlrep_core::NodeId;
+use sqlrep_disk::{Disk, RealDisk};
+use sqlrep_env::Env;
+use std::path::Path;
+use std::sync::Arc;
+
+/// What a directory and the other nodes must know about a state machine.
+pub(crate) struct Kind {
+    /// The mode in the identity file and the handshake. It differs from the modes of `sqlrep node`,
+    /// whose clusters rely on features that a host lacks.
+    pub(crate) mode: &'static str,
+    /// The settings of a new cluster, as a JSON object.
+    pub(crate) settings: String,
+    /// The name and the fingerprint of the SQLite build, if there is one.
+    pub(crate) engine: (String, u64),
+    pub(crate) capabilities: sqlrep_transport_tcp::Capabilities,
+    pub(crate) request_bytes_max: usize,
+}
+
+/// A locked data directory.
+pub(crate) struct Directory {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) env: Env,
+    _lock: DirectoryLock,
+}
+
+impl Directory {
+    pub(crate) fn lock(path: &Path) -> Result<Self, HostError> {
+        let (disk, _lock) = DirectoryLock::acquire(Arc::new(RealDisk::open(path)?))?;
+        let env = Env::real();
+        Ok(Self { disk, env, _lock })
+    }
+
+    /// Loads and checks the identity, or creates one.
+    ///
+    /// A new node is named after its `address`, so that it replaces a member that lost its disk.
+    pub(crate) fn identify(&self, kind: &Kind, address: &str) -> Result<IdentityFile, HostError> {
+        let disk = &*self.disk;
+        let identity = match IdentityFile::load(disk)? {
+            Some(stored) if stored.mode == kind.mode => stored,
+            Some(stored) => {
+                return Err(HostError::Invalid(format!(
+                    "this data directory uses {} mode, not {}; open it with the state machine that \
+                     created it, or choose another directory",
+                    stored.mode, kind.mode
+                )));
+            }
+            None => {
+                duties::check_no_data(disk)?;
+                // An address that is too long to be displayed as a name still has a hash.
+                let name = NodeId::named(address).ok().or(NodeId::from_name(address));
+                let new = IdentityFile {
+                    mode: kind.mode.to_owned(),
+                    settings: kind.settings.clone(),
+                    ..IdentityFile::generate(&*self.env.entropy, name, false)
+                };
+                new.save(disk)?;
+                new
+            }
+        };
+        duties::create_subdirectories(disk)?;
+        Ok(identity)
+    }
+}

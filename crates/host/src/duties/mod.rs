@@ -1,0 +1,20 @@
+//! What every durable member must do around `core`. `sqlrep-node` and [`Host`](crate::Host) both
+//! consist of these steps, so that there is one implementation of each.
+
+mod identity;
+mod identity_writer;
+mod locked_disk;
+mod log;
+mod network;
+mod replace;
+#[cfg(feature = "sql")]
+mod sql;
+
+pub use identity::{IdentityFile, check_no_data, create_subdirectories};
+pub use identity_writer::IdentityWriter;
+pub use locked_disk::DirectoryLock;
+pub use log::{check_log_present, checkpoint_and_close, explain_start_failure, open_log};
+pub use network::{ClusterWatch, REJOIN_WAIT, bind, enter_cluster};
+pub use replace::replace;
+#[cfg(feature = "sql")]
+pub use sql::{common_rules, follow_rules, follow_sql_memory, handle_read_failure, read_on_worker};

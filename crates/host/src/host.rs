@@ -1,0 +1,149 @@
+//! The handle of a running host.
+
+use crate::directory::Directory;
+use crate::{HostError, duties};
+use sqlrep_core::{
+    IdempotencyKey, JoinOutcome, Member, MemberError, ReadBound, ReadError, ReadLevel, Route,
+    StateMachine, StorageError, Transport, Written,
+};
+use sqlrep_raft_log::RaftLog;
+use sqlrep_transport_tcp::TcpTransport;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// Time for which a write or a read waits for the cluster.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Interval at which a read looks for a new leader.
+const ELECTION_POLL: Duration = Duration::from_millis(25);
+
+/// A running node, which a [`Builder`](crate::Builder) starts. Tasks can share it in an [`Arc`].
+///
+/// Every node accepts writes and reads. They wait up to 30 seconds for a majority, and so continue
+/// through a failover. Raft runs on the caller's tokio runtime, which other tasks must not block.
+///
+/// Dropping a host without [`stop`](Self::stop) is equivalent to a crash: no acknowledged write is
+/// lost, and the directory can be opened again immediately.
+pub struct Host<M: StateMachine> {
+    pub(crate) member: Member<M>,
+    pub(crate) machine: Arc<M>,
+    pub(crate) tcp: Arc<TcpTransport>,
+    pub(crate) log: Arc<RaftLog>,
+    pub(crate) log_failure: watch::Receiver<Option<StorageError>>,
+    pub(crate) joined: watch::Receiver<Option<Result<JoinOutcome, MemberError>>>,
+    pub(crate) tasks: JoinSet<()>,
+    pub(crate) request_bytes_max: usize,
+    pub(crate) directory: Directory,
+}
+
+impl<M: StateMachine> Host<M> {
+    /// Returns the Raft member, which reports the status, removes members and transfers leadership.
+    #[must_use]
+    pub fn member(&self) -> &Member<M> {
+        &self.member
+    }
+
+    /// Waits until this node can't continue, because its disk has failed, one of its tasks has
+    /// panicked or the cluster has rejected it. The application should then exit.
+    pub async fn failed(&self) -> HostError {
+        tokio::select! {
+            biased;
+            error = first_value(&self.log_failure) => MemberError::from(error).into(),
+            Err(error) = first_value(&self.joined) => error.into(),
+            error = self.member.failed() => error.into(),
+        }
+    }
+
+    /// Transfers leadership, stops Raft, writes a checkpoint and unlocks the directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the checkpoint can't be written. The node has stopped nevertheless, and its next
+    /// start replays the log.
+    pub async fn stop(mut self) -> Result<(), HostError> {
+        Box::pin(self.member.stop()).await;
+        self.tasks.shutdown().await;
+        let is_trusted = self.member.status().out_of_service.is_none();
+        let (machine, env) = (
+            is_trusted.then(|| self.machine.clone()),
+            &self.directory.env,
+        );
+        let closed = duties::checkpoint_and_close(machine, &self.log, env, Duration::MAX);
+        Ok(closed.await.map_err(MemberError::from)?)
+    }
+
+    /// Waits until this node is a member, and returns the deadline for the rest of a call.
+    pub(crate) async fn begin_call(&self) -> Result<Instant, HostError> {
+        let deadline = Instant::now() + WAIT_MAX;
+        let joined = timeout_at(deadline, first_value(&self.joined)).await;
+        joined.map_err(|_| self.not_joined())??;
+        Ok(deadline)
+    }
+
+    pub(crate) fn not_joined(&self) -> HostError {
+        let why = self.member.join_obstacle();
+        HostError::NotJoined(why.unwrap_or_else(|| "no leader has responded".to_owned()))
+    }
+
+    pub(crate) async fn replicate(
+        &self,
+        request: M::Request,
+        key: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<Written<M::Reply>, HostError> {
+        let (bytes, limit) = (self.machine.request_bytes(&request), self.request_bytes_max);
+        if bytes > limit {
+            return Err(HostError::Invalid(format!(
+                "the write has {bytes} bytes, but the limit is {limit}; split it"
+            )));
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        Ok(Box::pin(self.member.write_keyed(request, key, Route::Forward, left)).await?)
+    }
+
+    /// Waits until this node has applied every write that was acknowledged before the call.
+    pub(crate) async fn catch_up(&self) -> Result<(), HostError> {
+        let deadline = self.begin_call().await?;
+        loop {
+            let bound = ReadBound {
+                wait_max: Some(deadline.saturating_duration_since(Instant::now())),
+                ..ReadBound::default()
+            };
+            match Box::pin(self.member.permit(ReadLevel::Linearizable, bound)).await {
+                Err(ReadError::NotLeader { .. }) if Instant::now() + ELECTION_POLL < deadline => {
+                    sleep(ELECTION_POLL).await;
+                }
+                permit => return Ok(permit.map(drop)?),
+            }
+        }
+    }
+}
+
+impl<M: StateMachine> Drop for Host<M> {
+    fn drop(&mut self) {
+        // The application and the calls of other nodes may hold clones of the member.
+        self.member.abort();
+        self.tcp.close();
+    }
+}
+
+/// Waits for a value. Never returns if the sender is dropped without one.
+async fn first_value<T: Clone>(receiver: &watch::Receiver<Option<T>>) -> T {
+    let mut receiver = receiver.clone();
+    let value = receiver
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|value| value.clone());
+    match value {
+        Some(value) => value,
+        None => std::future::pending().await,
+    }
+}
+
+pub(crate) fn parse_key(key: &str) -> Result<IdempotencyKey, HostError> {
+    IdempotencyKey::new(key).map_err(|error| HostError::Invalid(error.to_string()))
+}

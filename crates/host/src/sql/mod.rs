@@ -1,0 +1,163 @@
+//! Hosts a SQLite database in either mode.
+
+mod machine;
+mod mode;
+
+pub use machine::Sql;
+pub use mode::SqlMode;
+
+use crate::directory::Kind;
+use crate::host::{WAIT_MAX, parse_key};
+use crate::{Builder, Host, HostError, duties};
+use sqlrep_core::{IdempotencyKey, MemberError, WriteError};
+use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, Rows, Rules, SqlSettings};
+use sqlrep_transport_tcp::Capabilities;
+use tokio::time::{Instant, timeout};
+
+const REQUEST_BYTES_MAX: usize = 128 << 20;
+
+impl Builder {
+    /// Starts a node with a SQLite database. `M` is `sqlrep_wal_sm::PageMachine` or
+    /// `sqlrep_statement_sm::StatementMachine`, and must be the same for the life of the cluster.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or the address is in use, or if the directory is damaged or belongs
+    /// to another state machine.
+    pub async fn start_sql<M: SqlMode>(self) -> Result<Host<Sql<M>>, HostError> {
+        let engine = sqlrep_vfs::check_engine().map_err(HostError::state)?;
+        let mut capabilities = Capabilities::default();
+        capabilities.rules = Some(Rules::default().number());
+        capabilities.sql_memory_bytes = Some(sqlrep_replica::SQL_MEMORY_BYTES_DEFAULT);
+        let kind = Kind {
+            mode: M::NAME,
+            settings: machine::encode_settings(&SqlSettings::default()),
+            engine: (engine.source_id, engine.fingerprint),
+            capabilities,
+            request_bytes_max: REQUEST_BYTES_MAX,
+        };
+        let host = Box::pin(self.start_with(kind, Sql::<M>::open)).await?;
+        let (mode, tcp) = (&host.machine.mode, Some(&host.tcp));
+        if let Some(machine) = mode.as_statement() {
+            duties::follow_rules(machine, Rules::default(), &host.member, tcp);
+        }
+        duties::follow_sql_memory(mode.replica(), &host.member, tcp);
+        Ok(host)
+    }
+}
+
+/// A SQLite database.
+impl<M: SqlMode> Host<Sql<M>> {
+    /// Executes a request of up to 128 MiB, and returns once a majority has synced it.
+    ///
+    /// For parameters, build the request from [`Statement::new`](sqlrep_sql::Statement::new).
+    /// Several statements are atomic if [`Request::transaction`] is set.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`HostError::Sql`] if any statement fails. For other errors, [`HostError::retry`]
+    /// says whether the request may have been executed.
+    pub async fn execute(&self, request: Request) -> Result<Reply, HostError> {
+        self.execute_keyed(None, request).await
+    }
+
+    /// Like [`execute`](Self::execute), but a repetition with the same `key`, through any node,
+    /// returns the first reply and executes nothing. Keys last for at least a million log entries.
+    ///
+    /// # Errors
+    ///
+    /// Also returns [`WriteError::KeyReused`] if the key belongs to another request, and
+    /// [`WriteError::ReplyNotKept`] for a repetition whose first reply was too large to keep.
+    pub async fn execute_once(&self, key: &str, request: Request) -> Result<Reply, HostError> {
+        self.execute_keyed(Some(parse_key(key)?), request).await
+    }
+
+    async fn execute_keyed(
+        &self,
+        mut key: Option<IdempotencyKey>,
+        request: Request,
+    ) -> Result<Reply, HostError> {
+        let deadline = self.begin_call().await?;
+        loop {
+            let written = self
+                .replicate(request.clone(), key.clone(), deadline)
+                .await?;
+            if !written.reply.is_not_started(&request) {
+                return check_outcomes(written.reply);
+            }
+            if Instant::now() >= deadline && !written.replayed {
+                return Err(WriteError::Overloaded.into());
+            }
+            // Other requests used up the entry's limits, and the key now stands for that reply. A
+            // repetition follows the same chain of keys to the attempt that ran.
+            key = key.map(|key| key.successor());
+        }
+    }
+
+    /// Runs one query on this node. It sees every write that was acknowledged before the call.
+    /// Dropping the future interrupts it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the SQL fails or is not exactly one query, or if there is no majority. A node that
+    /// finds a damaged page fails its queries until the leader has repaired it.
+    pub async fn query(&self, mut request: Request) -> Result<Rows, HostError> {
+        self.catch_up().await?;
+        request.shape = sqlrep_sql::Shape::Query;
+        let (readers, limits) = (&self.machine.readers, ReadLimits::default());
+        let reply = duties::read_on_worker(&self.member, readers, &request, limits).await?;
+        match <[Outcome; 1]>::try_from(check_outcomes(reply)?.outcomes) {
+            Ok([Outcome::Rows(rows)]) => Ok(rows),
+            _ => Err(HostError::Invalid("expected exactly one query".to_owned())),
+        }
+    }
+
+    /// Changes the SQL settings of the whole cluster, which start as [`SqlSettings::default`]. For
+    /// example, `|settings| settings.foreign_keys = true` enforces foreign keys.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a value is invalid, if `local_time` or `recursive_triggers` changes, if another
+    /// change comes first, or if there is no majority.
+    pub async fn change_settings(
+        &self,
+        change: impl FnOnce(&mut SqlSettings),
+    ) -> Result<(), HostError> {
+        self.catch_up().await?;
+        // The settings arrive with the cluster's ID, for which a read doesn't wait.
+        let mut cluster = self.member.membership();
+        let formed = timeout(WAIT_MAX, cluster.wait_for(|cluster| cluster.id.0 != 0));
+        if !matches!(formed.await, Ok(Ok(_))) {
+            return Err(self.not_joined());
+        }
+        let from = self.member.status().settings;
+        let old = machine::decode_settings(&from).map_err(MemberError::from)?;
+        let mut new = old.clone();
+        change(&mut new);
+        new.check()
+            .map_err(|error| HostError::Invalid(error.to_string()))?;
+        if new.local_time != old.local_time || new.recursive_triggers != old.recursive_triggers {
+            let what = "local_time and recursive_triggers can't be changed";
+            return Err(HostError::Invalid(what.to_owned()));
+        }
+        if new != old {
+            let to = machine::encode_settings(&new).into();
+            self.member.change_settings(from, to, WAIT_MAX).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Turns a failed statement into an error, so that `?` doesn't pass over it.
+fn check_outcomes(mut reply: Reply) -> Result<Reply, HostError> {
+    // The flag is stored in the error's code, where callers must not see it.
+    reply.take_partly_applied();
+    let failure = reply.outcomes.iter().find_map(|outcome| match outcome {
+        Outcome::Failed(error) => Some(error.clone()),
+        Outcome::Written(_) | Outcome::Rows(_) => None,
+    });
+    match failure {
+        Some(error) => Err(HostError::Sql { error, reply }),
+        None => Ok(reply),
+    }
+}

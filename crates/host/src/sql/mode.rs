@@ -1,0 +1,57 @@
+//! The differences between the two modes that matter to a host.
+
+use crate::HostError;
+use sqlrep_replica::{Mode, Replica};
+use sqlrep_sql::SqlSettings;
+use sqlrep_statement_sm::StatementMachine;
+use sqlrep_wal_sm::PageMachine;
+use std::sync::Arc;
+
+/// A replication mode: [`PageMachine`] or [`StatementMachine`]. No other type can implement it.
+pub trait SqlMode: Sealed {}
+
+impl SqlMode for PageMachine {}
+impl SqlMode for StatementMachine {}
+
+pub trait Sealed: Mode {
+    const NAME: &str;
+
+    fn open_mode(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, HostError>;
+
+    fn apply_settings(&self, settings: &SqlSettings);
+
+    fn as_statement(&self) -> Option<&StatementMachine> {
+        None
+    }
+}
+
+impl Sealed for PageMachine {
+    const NAME: &str = "hosted-page";
+
+    fn open_mode(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, HostError> {
+        Self::open(replica, settings).map_err(HostError::state)
+    }
+
+    fn apply_settings(&self, settings: &SqlSettings) {
+        self.set_settings(settings);
+    }
+}
+
+impl Sealed for StatementMachine {
+    const NAME: &str = "hosted-statement";
+
+    fn open_mode(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, HostError> {
+        let machine = Self::open(replica, settings).map_err(HostError::state)?;
+        // Raft starts before the members' rules can be looked up.
+        machine.set_rules_provider(|| None);
+        Ok(machine)
+    }
+
+    fn apply_settings(&self, settings: &SqlSettings) {
+        self.set_settings(settings);
+    }
+
+    fn as_statement(&self) -> Option<&StatementMachine> {
+        Some(self)
+    }
+}

@@ -1,0 +1,8 @@
+//! Clusters of hosts on real disks and sockets. `cargo xtask embedding` also runs these tests in a
+//! project outside the workspace.
+#![allow(clippy::unwrap_used, reason = "a failure in a helper fails the test")]
+
+mod accidents;
+mod fixture;
+mod mistakes;
+mod sql;
