@@ -62,7 +62,7 @@ jobs:
           - upgrade
           - planted
           - valgrind sim differential
-          - install install-git
+          - install embedding install-git
     container:
       image: rust:1.95.0-trixie
       # `e2e` and `packages` mount FUSE file systems, and `pods` creates network namespaces.

@@ -12,6 +12,8 @@
 //! package from `cargo test` unless dev-dependencies changed its features or those of its
 //! dependencies.
 
+pub(crate) mod readmes;
+
 use crate::cargo::{cargo, throwaway_build_options, workspace_metadata};
 use crate::cluster::Cluster;
 use crate::task::{TaskResult, exit_code, run_command, target_dir, temporary_directory};
@@ -114,9 +116,8 @@ fn users_cargo(tree: &Tree, subcommand: &str, directory: &Path, target: &Path) -
     cargo
 }
 
-/// Packages all crates, then builds and runs a program that embeds a node from those packages.
-fn embed(tree: &Tree, target: &Path, directory: &Path) -> TaskResult<()> {
-    let root = &tree.root;
+/// Packages all crates, unpacks them in `directory`, and returns the end of a manifest for them.
+fn unpack(root: &Path, target: &Path, directory: &Path) -> TaskResult<String> {
     let mut package = cargo(root);
     package
         .args(["package", "--workspace", "--no-verify", "--locked"])
@@ -126,11 +127,8 @@ fn embed(tree: &Tree, target: &Path, directory: &Path) -> TaskResult<()> {
         .env("CARGO_TARGET_DIR", target);
     run_command("cargo package", &mut package)?;
     let crates = directory.join("crates");
-    let program = directory.join("embedding");
     create_directory(&crates)?;
-    create_directory(&program.join("src"))?;
-    let mut manifest = MANIFEST.to_owned();
-    manifest.push_str(&profiles(root)?);
+    let mut manifest = profiles(root)?;
     manifest.push_str("\n[patch.crates-io]\n");
     for archive in package_files(root, target)? {
         let mut tar = Command::new("tar");
@@ -144,6 +142,14 @@ fn embed(tree: &Tree, target: &Path, directory: &Path) -> TaskResult<()> {
         writeln!(manifest, "{name} = {{ path = {path:?} }}")
             .expect("writing to a String cannot fail");
     }
+    Ok(manifest)
+}
+
+/// Builds and runs a program that embeds a node from the packaged crates.
+fn embed(tree: &Tree, target: &Path, directory: &Path) -> TaskResult<()> {
+    let (root, program) = (&tree.root, directory.join("embedding"));
+    create_directory(&program.join("src"))?;
+    let manifest = MANIFEST.to_owned() + &unpack(root, target, directory)?;
     write_file(&program.join("Cargo.toml"), &manifest)?;
     write_file(&program.join("src/main.rs"), PROGRAM)?;
     let lock = fs::copy(root.join("Cargo.lock"), program.join("Cargo.lock"));

@@ -77,6 +77,7 @@ Tests:
   select --since COMMIT   list every suite that the changes since that commit affect
   e2e                     run all of cargo test, including the slow and full-size tests
   install [--git]         package the crates and install the binary, as a user would
+  embedding               run the crates' READMEs and their clusters outside the workspace
   clients                 test rqlite's client libraries
   drivers                 test libSQL's drivers
   dqlite                  run the test suites of dqlite's clients
@@ -137,6 +138,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["tuned"] => tuned::run(&Tree::read()),
         ["valgrind"] => valgrind::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),
+        ["embedding"] => install::readmes::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
         ["install", "--git"] => install::run_git(&Tree::read()),
         ["upgrade", ref programs @ ..] => upgrade::run(&Tree::read(), programs),

@@ -1,4 +1,6 @@
-//! Raft replication, and the traits that connect it to a state machine, a log and a transport.
+#![cfg_attr(doc, doc = include_str!("../README.md"))]
+//!
+//! # Scope
 //!
 //! This crate knows nothing about SQL, sockets or replication modes, and its public signatures
 //! contain no openraft or bincode types. The caller supplies the state machine, log and transport,
@@ -21,12 +23,12 @@
 //!          └─► wait until this node has applied that index ─► ReadPermit
 //! ```
 //!
-//! # Embedding
+//! # Invariants
 //!
-//! `examples/counter.rs` is a complete replicated counter in one process: a [`StateMachine`] built
-//! on [`memory::MemoryState`], with [`memory::MemoryLog`] and [`memory::MemoryNetwork`].
-//!
-//! Request execution, networking, files and client protocols are outside the scope of this crate.
+//! 1. A write is acknowledged only after a majority of the voters have synced it.
+//! 2. A failed write was either rejected or has an unknown outcome, and [`WriteError`] says which.
+//! 3. Idempotency keys are replicated state, so a retry under another leader has no second effect.
+//! 4. The log is never purged beyond the state machine's durable position.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]

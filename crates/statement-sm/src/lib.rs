@@ -1,4 +1,6 @@
-//! Statement mode: the log contains SQL, and every node executes it.
+#![cfg_attr(doc, doc = include_str!("../README.md"))]
+//!
+//! # The write path
 //!
 //! ```text
 //!  leader:      Epoch::run   collects requests in order

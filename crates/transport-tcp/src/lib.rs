@@ -1,5 +1,4 @@
-//! Links between nodes over TCP: an implementation of [`sqlrep_core::Transport`] with a handshake,
-//! framing and back-pressure.
+#![cfg_attr(doc, doc = include_str!("../README.md"))]
 //!
 //! # Establishing a link
 //!

@@ -1,5 +1,6 @@
-//! Page mode: the leader executes SQL, the log carries the changed pages, and all other nodes copy
-//! those pages.
+#![cfg_attr(doc, doc = include_str!("../README.md"))]
+//!
+//! # The write path
 //!
 //! ```text
 //!  leader:     execute ─► capture changed pages ─► coalesce into one page set per log entry

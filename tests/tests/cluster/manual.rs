@@ -375,7 +375,7 @@ fn bare_lines(code: &str) -> String {
 /// of an example or doctest in that file. The tests of the file's own crate compile and run it.
 #[test]
 fn embedding_page_quotes_tested_examples() {
-    let page = read("docs/applications/embedding.md");
+    let page = read("docs/applications/embedding.md") + &read("docs/applications/crates.md");
     let parts: Vec<&str> = page.split("\n```rust\n").collect();
     assert!(parts.len() > 1, "the page has no Rust blocks");
     for pair in parts.windows(2) {
@@ -386,6 +386,30 @@ fn embedding_page_quotes_tested_examples() {
         let excerpt = pair[1].split("\n```").next().unwrap();
         let is_quoted = bare_lines(&read(path)).contains(&bare_lines(excerpt));
         assert!(is_quoted, "{path} doesn't contain:\n{excerpt}");
+    }
+}
+
+#[test]
+fn readmes_of_the_crates_quote_tested_examples() {
+    let page = read("crates/host/examples/sql_cluster.rs");
+    let statement = page.replace("wal_sm::Page", "statement_sm::Statement");
+    let store = read("crates/host/examples/key_value.rs");
+    for (name, example) in [
+        ("core", store),
+        ("wal-sm", page),
+        ("statement-sm", statement),
+    ] {
+        let readme = read(&format!("crates/{name}/README.md"));
+        let program = readme
+            .split("```")
+            .nth(1)
+            .unwrap()
+            .strip_prefix("rust")
+            .unwrap();
+        assert!(
+            program.contains("fn main") && example.contains(program),
+            "{name}"
+        );
     }
 }
 

@@ -76,6 +76,7 @@ const REPLICATION: Paths = &[
     "crates/core/src/",
     "crates/disk/src/",
     "crates/env/src/",
+    "crates/host/src/duties/",
     "crates/node/src/",
     "crates/raft-log/src/",
     "crates/replica/src/",
@@ -222,6 +223,8 @@ const SUITES: &[Suite] = &[
     Suite::new("install", "cargo xtask install")
         .watches(INSTALLATION)
         .in_ci(8),
+    Suite::new("embedding", "cargo xtask embedding")
+        .watches(&[MANIFESTS, &["crates/host/", "xtask/src/install"]]),
     Suite::new("replicas", "cargo xtask replicas").watches(LITESTREAM),
     Suite::new("django", "cargo xtask apps --django-suite").watches(&[MOUNTS]),
     Suite::new("packages", "cargo xtask apps --packages")
