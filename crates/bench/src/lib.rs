@@ -28,6 +28,9 @@ macro_rules! put {
 }
 
 mod affinity;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod compare;
 mod cpu;
 mod deprecated;
 pub mod embedded;

@@ -1,4 +1,5 @@
-//! The addresses of a benchmark cluster, and TCP relays that simulate network latency.
+//! The addresses of a benchmark cluster, and TCP relays that simulate latency and limited
+//! bandwidth.
 //!
 //! ```text
 //!   node 1 ──► relay of node 2 (delays each chunk, in both directions) ──► node 2
@@ -6,12 +7,15 @@
 //!
 //! Invariant: a relay preserves byte order and buffers a bounded number of chunks per connection.
 //!
-//! A relay does not drop, reorder or throttle data. Its only jitter comes from the timer, which may
-//! deliver a chunk up to 1 ms late.
+//! A relay does not drop or reorder data. Its only jitter comes from the timer, which may deliver a
+//! chunk up to 1 ms late. All connections of a relay share its bandwidth in each direction.
 
 use crate::BenchError;
 use sqlrep_launcher::free_addresses;
 use std::net::TcpListener;
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -71,6 +75,8 @@ pub(crate) fn allocate_addresses(
 pub(crate) struct Relays {
     /// `None` only during `drop`.
     runtime: Option<Runtime>,
+    /// Bytes per second, or 0 for no limit.
+    bandwidth: Arc<AtomicU64>,
 }
 
 impl Relays {
@@ -79,7 +85,14 @@ impl Relays {
         let runtime = builder.worker_threads(1).enable_all().build()?;
         Ok(Self {
             runtime: Some(runtime),
+            bandwidth: Arc::default(),
         })
+    }
+
+    /// Limits the bandwidth from now on, so that a cluster can be filled at full speed first.
+    pub(crate) fn limit_bandwidth(&self, bytes_per_second: NonZeroU64) {
+        self.bandwidth
+            .store(bytes_per_second.get(), Ordering::Relaxed);
     }
 
     /// Starts a relay to the address `to` on an ephemeral port, and returns the relay's address.
@@ -93,11 +106,12 @@ impl Relays {
         let address = listener.local_addr()?.to_string();
         let _entered = runtime.enter();
         let listener = tokio::net::TcpListener::from_std(listener)?;
+        let wires = Arc::new([(); 2].map(|()| Wire::new(self.bandwidth.clone())));
         runtime.spawn(async move {
             loop {
                 match listener.accept().await {
                     Ok((caller, _)) => {
-                        tokio::spawn(connection(caller, to.clone(), delay));
+                        tokio::spawn(connection(caller, to.clone(), delay, wires.clone()));
                     }
                     // The client disconnected before it was accepted, or sockets are temporarily
                     // exhausted.
@@ -117,9 +131,39 @@ impl Drop for Relays {
     }
 }
 
+/// One direction of a relay, which transmits one chunk at a time.
+struct Wire {
+    bandwidth: Arc<AtomicU64>,
+    busy_until: Mutex<Instant>,
+}
+
+impl Wire {
+    fn new(bandwidth: Arc<AtomicU64>) -> Self {
+        Self {
+            bandwidth,
+            busy_until: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Reserves the wire for a chunk, and returns when its last byte arrives. Counting from `due`
+    /// instead of the present keeps a late timer from lowering the bandwidth.
+    fn reserve(&self, due: Instant, bytes: usize) -> Instant {
+        let bandwidth = self.bandwidth.load(Ordering::Relaxed);
+        let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(bandwidth) else {
+            return due;
+        };
+        let mut busy_until = self
+            .busy_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *busy_until = due.max(*busy_until) + Duration::from_nanos(nanos);
+        *busy_until
+    }
+}
+
 /// Relays both directions until both are closed. If the target node is unreachable, the client's
 /// connection is closed.
-async fn connection(caller: TcpStream, to: String, delay: Duration) {
+async fn connection(caller: TcpStream, to: String, delay: Duration, wires: Arc<[Wire; 2]>) {
     let Ok(called) = TcpStream::connect(&to).await else {
         return;
     };
@@ -129,8 +173,8 @@ async fn connection(caller: TcpStream, to: String, delay: Duration) {
     let (from_caller, to_caller) = caller.into_split();
     let (from_called, to_called) = called.into_split();
     tokio::join!(
-        direction(from_caller, to_called, delay),
-        direction(from_called, to_caller, delay)
+        direction(from_caller, to_called, delay, &wires[0]),
+        direction(from_called, to_caller, delay, &wires[1])
     );
 }
 
@@ -138,9 +182,12 @@ type Due = (Instant, Vec<u8>);
 
 /// Relays one direction until the source closes or the target stops accepting data. Dropping the
 /// write half signals the end of the stream to the peer.
-async fn direction(from: OwnedReadHalf, to: OwnedWriteHalf, delay: Duration) {
+async fn direction(from: OwnedReadHalf, to: OwnedWriteHalf, delay: Duration, wire: &Wire) {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
-    tokio::join!(read_chunks(from, sender, delay), write_chunks(receiver, to));
+    tokio::join!(
+        read_chunks(from, sender, delay),
+        write_chunks(receiver, to, wire)
+    );
 }
 
 async fn read_chunks(mut from: OwnedReadHalf, sender: mpsc::Sender<Due>, delay: Duration) {
@@ -155,9 +202,9 @@ async fn read_chunks(mut from: OwnedReadHalf, sender: mpsc::Sender<Due>, delay: 
     }
 }
 
-async fn write_chunks(mut receiver: mpsc::Receiver<Due>, mut to: OwnedWriteHalf) {
+async fn write_chunks(mut receiver: mpsc::Receiver<Due>, mut to: OwnedWriteHalf, wire: &Wire) {
     while let Some((due, chunk)) = receiver.recv().await {
-        tokio::time::sleep_until(due).await;
+        tokio::time::sleep_until(wire.reserve(due, chunk.len())).await;
         if to.write_all(&chunk).await.is_err() {
             return;
         }
@@ -201,6 +248,18 @@ mod tests {
             .block_on(async { tokio::join!(echo_round_trip(&address, &sent), echo(listener)) });
         assert_eq!(got, sent);
         assert!(took >= 2 * delay, "{took:?}");
+    }
+
+    #[test]
+    fn chunks_queue_on_a_limited_wire_and_idle_time_is_not_saved_up() {
+        let wire = Wire::new(Arc::default());
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        assert_eq!(wire.reserve(at(0), 500), at(0));
+        wire.bandwidth.store(1000, Ordering::Relaxed);
+        assert_eq!(wire.reserve(at(0), 500), at(500));
+        assert_eq!(wire.reserve(at(100), 200), at(700));
+        assert_eq!(wire.reserve(at(5000), 100), at(5100));
     }
 
     #[test]

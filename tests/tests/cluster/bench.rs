@@ -266,6 +266,7 @@ fn modes_are_compared_in_both_deployments_as_json_and_html() {
     let page = std::fs::read_to_string(&file).unwrap();
     assert!(page.starts_with("<!doctype html>"), "{page}");
     assert!(page.contains("<svg") && page.contains("Three processes, over HTTP"));
+    assert!(page.contains("<main><section><h2>Verdict"), "{page}");
     let loads = [
         "http://", "https://", "src=", "@import", "url(", "<script", "<link",
     ];
@@ -371,4 +372,42 @@ fn invalid_arguments_are_rejected() {
         let run = sqlrep(arguments, "");
         assert_eq!(run.code, Some(2), "{arguments:?}: {run:?}");
     }
+}
+
+/// Runs `bench compare` with one script on a small database. Returns the JSON and the HTML report.
+fn compare_script(script: &str) -> (Value, String) {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = |name| temp_dir.path().join(name).display().to_string();
+    let [database, file, html] = ["app.db", "<a>.sql", "report.html"].map(path);
+    let sqlite = rusqlite::Connection::open(&database).unwrap();
+    let schema = "PRAGMA journal_mode = WAL; CREATE TABLE t (x UNIQUE)";
+    sqlite.execute_batch(schema).unwrap();
+    sqlite.close().unwrap();
+    std::fs::write(&file, script).unwrap();
+    let before = std::fs::read(&database).unwrap();
+    let files = ["--database", &database, "--script", &file, "--html", &html];
+    let run = bench(&[&["compare", "--json"], &files[..]].concat());
+    assert_eq!(std::fs::read(&database).unwrap(), before);
+    assert_eq!(std::fs::read_dir(&temp_dir).unwrap().count(), 3);
+    let html = std::fs::read_to_string(html).unwrap();
+    (serde_json::from_str(&run.out).unwrap(), html)
+}
+
+#[test]
+fn script_is_compared_under_each_condition_and_its_errors_are_counted() {
+    let (all, html) = compare_script("\\set x random(1, 2)\r\nINSERT INTO t VALUES (:x)");
+    for (at, condition) in ["normal", "catch-up", "slow-link"].into_iter().enumerate() {
+        assert_eq!(all[at]["condition"], condition);
+        assert_eq!(all[at]["verdict"], "no verdict");
+    }
+    let error = &all[0]["subjects"][0]["errors"][0];
+    assert!(error["count"].as_u64() > Some(0), "{all}");
+    assert!(html.contains("&lt;a&gt;.sql:2: UNIQUE"), "{html}");
+}
+
+#[test]
+fn script_that_one_mode_rejects_is_a_verdict() {
+    let (all, html) = compare_script("SELECT 1;\nINSERT INTO t VALUES (sqlite_version());");
+    assert_eq!(all[0]["verdict"], "only page mode");
+    assert!(html.contains("&lt;a&gt;.sql:2: "), "{html}");
 }

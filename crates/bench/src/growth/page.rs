@@ -16,6 +16,8 @@ pub fn page(measured: &[Growth], about: &[String]) -> String {
         "Scaling with data size",
         about.iter().chain(&mode),
     );
+    // The default colors stand for the modes.
+    out.push_str("<style>body{--s:#3a9a6e;--p:#8e6bbf}</style>");
     out.push_str(
         "<p class=\"legend\"><span><i class=\"s\"></i>three nodes</span><span><i class=\"p\"></i>five nodes</span></p></header><main>",
     );

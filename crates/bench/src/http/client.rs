@@ -7,8 +7,9 @@
 use crate::BenchError;
 use sqlrep_access::Connector;
 use std::io::{self, ErrorKind, Write};
+use std::path::Path;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 /// Maximum size of a response.
@@ -79,6 +80,23 @@ impl Connection {
     /// Sends a request and reads its response. After an error, the connection must not be reused.
     pub(crate) async fn call(&mut self, request: &[u8]) -> io::Result<Response<'_>> {
         self.stream.write_all(request).await?;
+        self.read_response().await
+    }
+
+    /// Like [`call`](Self::call), but posts a file without reading it into memory.
+    pub(crate) async fn upload(&mut self, path: &str, file: &Path) -> io::Result<Response<'_>> {
+        let file = tokio::fs::File::open(file).await?;
+        let header = format!(
+            "POST {path} HTTP/1.1\r\nHost: bench\r\nContent-Length: {}\r\n\r\n",
+            file.metadata().await?.len()
+        );
+        self.stream.write_all(header.as_bytes()).await?;
+        let mut file = BufReader::with_capacity(1 << 20, file);
+        tokio::io::copy_buf(&mut file, &mut self.stream).await?;
+        self.read_response().await
+    }
+
+    async fn read_response(&mut self) -> io::Result<Response<'_>> {
         self.stream.flush().await?;
         self.read.clear();
         let head = loop {

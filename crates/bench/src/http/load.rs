@@ -2,7 +2,7 @@
 //! little CPU from the nodes.
 
 use super::HttpBench;
-use super::client::{Connection, RESPONSE_TIMEOUT};
+use super::client::{Connection, RESPONSE_TIMEOUT, Response};
 use super::nodes::Nodes;
 use crate::slice::{Latencies, Slice};
 use crate::{BenchError, cpu};
@@ -13,6 +13,26 @@ use std::time::Duration;
 
 /// A function that writes the request with the given sequence number into an empty buffer.
 pub(crate) type RequestBuilder<'a> = &'a dyn Fn(u64, &mut Vec<u8>);
+
+/// The source of a slice's requests, which also examines their responses.
+pub(crate) trait Requests {
+    /// Writes a request into an empty buffer, or returns `false` if there are no more requests.
+    fn build(&self, number: u64, out: &mut Vec<u8>) -> bool;
+
+    /// Returns whether the request succeeded.
+    fn examine(&self, number: u64, response: Response<'_>) -> bool;
+}
+
+impl<F: Fn(u64, &mut Vec<u8>)> Requests for F {
+    fn build(&self, number: u64, out: &mut Vec<u8>) -> bool {
+        self(number, out);
+        true
+    }
+
+    fn examine(&self, _: u64, response: Response<'_>) -> bool {
+        response.is_success()
+    }
+}
 
 /// The measurements of one slice of load.
 pub(crate) struct Load {
@@ -76,9 +96,20 @@ pub(crate) async fn load(
     slice: Duration,
     form: RequestBuilder<'_>,
 ) -> Result<Load, BenchError> {
+    load_from(nodes, clock, connections, slice, &form).await
+}
+
+/// Like [`load`], but ends early if `requests` runs out.
+pub(crate) async fn load_from(
+    nodes: &Nodes,
+    clock: &dyn Clock,
+    connections: &mut [Connection],
+    slice: Duration,
+    requests: &dyn Requests,
+) -> Result<Load, BenchError> {
     let next = Cell::new(0);
     let (nodes_before, cpu_before, began) = (nodes.cpu(), cpu::used(), clock.now());
-    let client = |connection| one(clock, connection, began.after(slice), &next, form);
+    let client = |connection| one(clock, connection, began.after(slice), &next, requests);
     let each = tokio::time::timeout(
         slice + RESPONSE_TIMEOUT,
         try_join_all(connections.iter_mut().map(client)),
@@ -118,15 +149,18 @@ async fn one(
     connection: &mut Connection,
     until: sqlrep_env::Moment,
     next: &Cell<u64>,
-    form: RequestBuilder<'_>,
+    requests: &dyn Requests,
 ) -> Result<(Vec<Duration>, u64), BenchError> {
     let (mut request, mut times, mut rejected) = (Vec::new(), Vec::new(), 0);
     let mut before = clock.now();
     while before < until {
         request.clear();
-        form(next.replace(next.get() + 1), &mut request);
+        let number = next.replace(next.get() + 1);
+        if !requests.build(number, &mut request) {
+            break;
+        }
         let response = connection.call(&request).await.map_err(BenchError::Http)?;
-        let done = response.is_success();
+        let done = requests.examine(number, response);
         let now = clock.now();
         if done {
             times.push(now.since(before));

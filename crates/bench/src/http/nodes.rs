@@ -55,7 +55,7 @@ struct Node {
 pub(crate) struct Nodes {
     cluster: Cluster,
     nodes: Vec<Node>,
-    _relays: Option<Relays>,
+    relays: Option<Relays>,
 }
 
 impl Nodes {
@@ -67,7 +67,7 @@ impl Nodes {
         let mut nodes = Self {
             cluster,
             nodes: addresses.into_iter().map(node).collect(),
-            _relays: relays,
+            relays,
         };
         for node in 0..size {
             nodes.start_one(node)?;
@@ -223,12 +223,9 @@ impl Nodes {
 
     /// Waits until a node serves linearizable reads.
     pub(crate) async fn ready(&mut self, node: usize) -> Result<(), BenchError> {
-        let mut request = Vec::new();
-        append_request(&mut request, "GET", "/readyz?sync&timeout=1s");
-        let address = self.nodes[node].at.http.clone();
         let future = async {
             loop {
-                if matches!(send_once(&address, &request).await, Ok((200, _))) {
+                if self.is_caught_up(node).await {
                     return Ok(());
                 }
                 self.alive(node)?;
@@ -236,6 +233,42 @@ impl Nodes {
             }
         };
         with_ready_timeout("a node to become ready", future).await
+    }
+
+    async fn is_caught_up(&self, node: usize) -> bool {
+        let mut request = Vec::new();
+        append_request(&mut request, "GET", "/readyz?sync&timeout=1s");
+        matches!(send_once(self.http(node), &request).await, Ok((200, _)))
+    }
+
+    /// Waits until the initial members, which must be running, have applied all committed entries.
+    pub(crate) async fn wait_for_followers(&self) -> Result<(), BenchError> {
+        let future = async {
+            for node in 0..self.cluster.size {
+                while !self.is_caught_up(node).await {
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+            Ok(())
+        };
+        with_ready_timeout("the followers to catch up", future).await
+    }
+
+    /// Sends a signal to a running node.
+    #[cfg(unix)]
+    pub(crate) fn signal(
+        &self,
+        node: usize,
+        signal: sqlrep_launcher::Signal,
+    ) -> Result<(), BenchError> {
+        let process = self.nodes[node].running.as_ref();
+        let process = process.expect("only a running node can receive a signal");
+        process.signal(signal).map_err(BenchError::Runtime)
+    }
+
+    /// Returns the relays, which exist if the cluster has a delay.
+    pub(crate) fn relays(&self) -> Option<&Relays> {
+        self.relays.as_ref()
     }
 
     fn alive(&mut self, node: usize) -> Result<(), BenchError> {

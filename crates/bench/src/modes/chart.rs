@@ -181,20 +181,20 @@ fn draw_bar(
         below += part;
     }
     let middle = x + width / 2.0;
-    let mut highest = y(below);
     if let Some((least, most)) = bar.range {
+        // The range is at the edge, which leaves room for the label at the median.
+        let edge = x + 1.5;
         put!(
             out,
-            r#"<line class="r" x1="{middle:.1}" x2="{middle:.1}" y1="{:.1}" y2="{:.1}"/>"#,
+            r#"<line class="r" x1="{edge:.1}" x2="{edge:.1}" y1="{:.1}" y2="{:.1}"/>"#,
             y(least),
             y(most)
         );
-        highest = highest.min(y(most));
     }
     put!(
         out,
         r#"<text class="v" x="{middle:.1}" y="{:.1}">{}</text></g>"#,
-        highest - 4.0,
+        y(below) - 4.0,
         brief(bar.sum())
     );
 }

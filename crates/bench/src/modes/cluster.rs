@@ -38,7 +38,7 @@ pub(crate) struct LoadSpec {
 
 /// A three-node cluster that can be put under load.
 pub(crate) trait Cluster {
-    /// Sends load to the leader, and samples all nodes before and after.
+    /// Sends load to the leader, and samples all nodes before it and after they have applied it.
     fn slice(&self, spec: LoadSpec) -> Result<Measurement, BenchError>;
 
     fn end(self: Box<Self>) -> Result<(), BenchError>;
@@ -58,6 +58,8 @@ pub(crate) type Counts = Vec<[f64; COUNTERS.len()]>;
 #[derive(Clone, Debug)]
 pub(crate) struct Measurement {
     pub(crate) slice: Slice,
+    /// Time from the last response until the followers had applied all writes.
+    pub(crate) drain: Duration,
     /// Whether the leader stayed the same and rejected no request.
     pub(crate) stable: bool,
     /// CPU time of each process, the leader first. An embedded cluster has one value, for all nodes
@@ -87,6 +89,11 @@ impl Measurement {
 
     pub(crate) fn per_second(&self) -> f64 {
         self.slice.per_second()
+    }
+
+    /// Returns the rate at which all nodes applied requests, which a backlog can't inflate.
+    pub(crate) fn applied_per_second(&self) -> f64 {
+        self.slice.operations / (self.slice.took + self.drain).as_secs_f64()
     }
 
     /// Returns the CPU time of all nodes per request, in microseconds.

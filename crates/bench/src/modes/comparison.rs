@@ -2,6 +2,7 @@
 //! ratios of page mode to statement mode.
 
 use super::cluster::Measurement;
+use super::verdict::{Finding, Metric, Verdict};
 use super::{Deployment, MODES, ModesBench, Round, Workload};
 use crate::http::REPLICATED;
 use crate::plain;
@@ -35,7 +36,7 @@ impl SubjectResult {
         self.figures.first().map_or("", |row| row.durability)
     }
 
-    fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let figure = |row: &Row| {
             let value = json!({
                 "unit": row.unit, "median": row.median, "min": row.range.0, "max": row.range.1,
@@ -191,11 +192,15 @@ fn lines(bench: &ModesBench, place: Deployment, rounds: &Rounds<Round>) -> Vec<S
 }
 
 /// Formats a number of clients for display.
-pub(super) fn format_clients(clients: usize) -> String {
+pub(crate) fn format_clients(clients: usize) -> String {
     match clients {
         1 => "1 client".to_owned(),
         more => format!("{more} clients"),
     }
+}
+
+fn ratio_name(what: &str, clients: usize) -> String {
+    format!("page / statement: {what}, {}", format_clients(clients))
 }
 
 /// A builder for the rows that compare both modes.
@@ -215,7 +220,7 @@ impl RatioRows<'_> {
         target: Option<Target>,
         value: &dyn Fn(&Measurement) -> Option<f64>,
     ) -> Option<Row> {
-        let name = format!("page / statement: {what}, {}", format_clients(clients));
+        let name = ratio_name(what, clients);
         let of = |round: &Round| {
             let [statement, page] = &round.cells[at];
             let ratio = value(page)? / value(statement)?;
@@ -329,6 +334,34 @@ impl Comparison {
             lines: Vec::new(),
             rows: Vec::new(),
         }
+    }
+
+    /// Returns the verdict for each number of clients, with its title.
+    pub(super) fn verdicts(&self) -> Vec<(String, Verdict)> {
+        let title = format!("{}, {}", self.work.title(), self.place.name());
+        let sides = MODES.map(|mode| format!("{mode} mode"));
+        if self.lines.is_empty() {
+            return vec![(title, Verdict::of(&sides, &[]))];
+        }
+        let judged = [
+            ("requests/s", Metric::Rate),
+            (name::WIRE, Metric::Bytes),
+            (name::CPU, Metric::TotalCpu),
+        ];
+        let verdict = |line: &SubjectResult| {
+            let findings = judged.iter().filter_map(|(what, metric)| {
+                let name = ratio_name(what, line.clients);
+                let row = self.rows.iter().find(|row| row.name == name)?;
+                Some(Finding::of_range(*metric, row, self.rounds))
+            });
+            let verdict = Verdict::of(&sides, &findings.collect::<Vec<_>>());
+            (
+                format!("{title}, {}", format_clients(line.clients)),
+                verdict,
+            )
+        };
+        let lines = self.lines.iter().filter(|line| line.subject == sides[0]);
+        lines.map(verdict).collect()
     }
 
     /// Returns the title for display.

@@ -93,11 +93,17 @@ impl EmbeddedCluster {
         let leader = self.leader().await?;
         let (before, cpu_before) = (self.counts(leader), cpu::used());
         let (slice, rejected) = self.clients(leader, spec).await?;
+        let ended = self.env.clock.now();
+        for node in &self.nodes {
+            Box::pin(node.ready(READY_TIMEOUT)).await?;
+        }
+        let drain = self.env.clock.now().since(ended);
         let cpu = cpu::used().zip(cpu_before);
         let counted = counter_deltas(&before, &self.counts(leader));
         let led = self.leader().await? == leader;
         Ok(Measurement {
             slice,
+            drain,
             stable: led && rejected == 0,
             cpu: cpu.map(|(after, before)| vec![after.saturating_sub(before)]),
             counted,

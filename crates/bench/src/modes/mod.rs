@@ -19,10 +19,11 @@
 
 pub(crate) mod chart;
 pub(crate) mod cluster;
-mod comparison;
+pub(crate) mod comparison;
 pub(crate) mod embedded_cluster;
 pub(crate) mod page;
-mod process_cluster;
+pub(crate) mod process_cluster;
+pub(crate) mod verdict;
 pub(crate) mod workload;
 
 #[allow(deprecated, reason = "keeps the old names available")]
@@ -255,20 +256,20 @@ fn rounds(
     baselines: &mut Baselines,
     next: &mut u64,
 ) -> Result<Rounds<Round>, BenchError> {
-    let mut page_first = false;
+    let mut round = 0;
     Rounds::run(bench.rounds, || {
         let first = baselines.raw.slice(&*bench.env.clock, bench.slice)?;
         let mut cells = Vec::new();
-        for clients in &bench.clients {
+        round += 1;
+        for (cell, clients) in bench.clients.iter().enumerate() {
             *next += JOB_NUMBER_STRIDE;
-            page_first = !page_first;
             let spec = LoadSpec {
                 work,
                 clients: *clients,
                 first: *next,
                 slice: bench.slice,
             };
-            cells.push(both(clusters, spec, page_first)?);
+            cells.push(both(clusters, spec, is_reversed(round, cell))?);
         }
         *next += JOB_NUMBER_STRIDE;
         let plain = baselines.plain(bench, work, *next)?;
@@ -276,6 +277,12 @@ fn rounds(
         let stable = raw.are_stable() && cells.iter().flatten().all(|cell| cell.stable);
         Ok((Round { raw, plain, cells }, stable))
     })
+}
+
+/// Returns whether the second cluster goes first in a round's pair of slices number `cell`. The
+/// order of each pair alternates between rounds, so that a drifting machine favors neither cluster.
+pub(crate) fn is_reversed(round: usize, cell: usize) -> bool {
+    (round + cell) % 2 == 1
 }
 
 fn both(

@@ -4,6 +4,8 @@ use crate::node::Mode;
 use crate::units::{Delay, Size};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
+use sqlrep_bench::compare::{ScriptFile, WORKLOADS};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,8 +18,8 @@ pub(crate) struct Bench {
     /// Directory on the disk to be measured. The benchmarks large and sizes need free space for
     /// about twelve times the database, and growth about 2 kB per row. Default: the current
     /// directory
-    #[arg(long, global = true, default_value = ".", hide_default_value = true)]
-    pub(crate) dir: PathBuf,
+    #[arg(long, global = true)]
+    pub(crate) dir: Option<PathBuf>,
 
     /// Print JSON
     #[arg(long, global = true)]
@@ -27,6 +29,8 @@ pub(crate) struct Bench {
 /// The benchmarks.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Benchmark {
+    /// Find the better mode for typical workloads or for your own, in about two minutes
+    Compare(CompareArguments),
     /// Measure the Raft log, compared with raw writes and fsyncs
     Log(MeasureArguments),
     /// Measure SQLite on the page store, compared with plain SQLite
@@ -227,6 +231,54 @@ pub(crate) struct DatabasesArguments {
         hide_default_value = true
     )]
     pub(crate) databases: usize,
+}
+
+/// Flags of `sqlrep bench compare`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct CompareArguments {
+    /// Run the scripts on a copy of this SQLite file. Default: an empty database
+    #[arg(long, value_name = "FILE", requires = "script")]
+    pub(crate) database: Option<PathBuf>,
+
+    /// Measure this SQL script, as one transaction, instead of the built-in workloads. As in
+    /// pgbench, `\set id random(1, 1000)` defines the parameter `:id`. May be repeated; each
+    /// request chooses a script in proportion to WEIGHT, which is 1 if omitted
+    #[arg(long, value_name = "FILE[@WEIGHT]")]
+    pub(crate) script: Vec<ScriptFile>,
+
+    /// Run only these built-in workloads, separated by commas. Default: all
+    #[arg(long, value_name = "WORK,…", value_delimiter = ',', conflicts_with = "script",
+          value_parser = PossibleValuesParser::new(WORKLOADS))]
+    pub(crate) work: Vec<String>,
+
+    /// Number of concurrent clients. Default: 16, or fewer for slow requests
+    #[arg(long, value_name = "N", value_parser = clients)]
+    pub(crate) clients: Option<usize>,
+
+    /// Bandwidth of the slow link, in Mbit/s. Default: 10
+    #[arg(
+        long,
+        value_name = "N",
+        default_value = "10",
+        hide_default_value = true
+    )]
+    pub(crate) link_mbit: NonZeroU32,
+
+    /// Compare this mode with itself, to check that noise on this host doesn't produce a winner
+    #[arg(long, value_name = "MODE")]
+    pub(crate) same: Option<Mode>,
+
+    /// Number of rounds. A verdict needs at least 8. Default: 12
+    #[arg(long, default_value_t = 12, value_parser = rounds, hide_default_value = true)]
+    pub(crate) rounds: usize,
+
+    /// Duration of each measurement within a round, in milliseconds. Default: 400
+    #[arg(long, value_name = "MS", default_value_t = 400,
+          value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
+    pub(crate) slice_ms: u64,
+
+    #[command(flatten)]
+    pub(crate) html: HtmlFlag,
 }
 
 /// Flags of `sqlrep bench modes`.

@@ -6,15 +6,18 @@
 //! affect the exit code.
 
 mod arguments;
+mod compare;
 
 pub(crate) use arguments::Bench;
 
 use crate::exit::Exit;
+use crate::signals::INTERRUPTED;
 use crate::terminal;
 use arguments::{
     Benchmark, DeploymentKind, EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments,
     HttpPart, MeasureArguments, ModesArguments, WorkloadKind,
 };
+use sqlrep_bench::compare::CompareError;
 use sqlrep_bench::embedded::{self, EmbeddedBench};
 use sqlrep_bench::growth::{self, GrowthBench};
 use sqlrep_bench::http::{HttpBench, Part, changes, http};
@@ -27,8 +30,10 @@ use sqlrep_bench::{BenchError, Report, with_sync_floor};
 use sqlrep_disk::RealDisk;
 use sqlrep_env::Env;
 use std::fmt::Display;
+use std::fs::Permissions;
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -43,20 +48,42 @@ impl MeasureArguments {
     }
 }
 
+/// The reason why a benchmark didn't finish.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Bench(#[from] BenchError),
+    #[error(transparent)]
+    Compare(#[from] CompareError),
+    #[error("failed to write the report {}: {source}", file.display())]
+    Report { file: PathBuf, source: io::Error },
+    #[error("interrupted")]
+    Interrupted,
+}
+
+fn is_optimized() -> bool {
+    env!("OPT_LEVEL") != "0"
+}
+
 /// Runs a benchmark and prints its reports.
 pub(crate) fn run(bench: &Bench) -> Exit {
-    let directory = match create_directory(&bench.dir) {
+    let parent = match (&bench.dir, &bench.benchmark) {
+        (Some(dir), _) => dir.clone(),
+        (None, Benchmark::Compare(arguments)) => compare::choose_directory(arguments),
+        (None, _) => PathBuf::from("."),
+    };
+    let directory = match create_directory(&parent) {
         Ok(directory) => directory,
         Err(error) => {
             terminal::error(format!(
                 "failed to create a benchmark directory in {}: {error}; pass an existing \
                  directory as --dir",
-                bench.dir.display()
+                parent.display()
             ));
             return Exit::Usage;
         }
     };
-    if env!("OPT_LEVEL") == "0" {
+    if !is_optimized() {
         terminal::note(
             "warning: this build isn't optimized, so its figures are misleading; install sqlrep \
              with `cargo install --locked --path crates/cli`\n",
@@ -68,7 +95,13 @@ pub(crate) fn run(bench: &Bench) -> Exit {
     };
     let measured = run_benchmark(bench, directory.path(), &mut printer);
     let printed = printer.end();
+    if let Err(error) = directory.close() {
+        terminal::note(&format!(
+            "warning: failed to remove the benchmark directory: {error}\n"
+        ));
+    }
     match (measured, printed) {
+        (Err(Failure::Interrupted), _) => std::process::exit(INTERRUPTED),
         (Ok(()), Ok(())) => Exit::Ok,
         (Err(error), _) => report_error(error),
         (_, Err(error)) => report_error(error),
@@ -76,10 +109,12 @@ pub(crate) fn run(bench: &Bench) -> Exit {
 }
 
 /// Creates the temporary directory. Its path is absolute, because it is passed to child processes.
+/// It is private, because it may hold copies of the user's database.
 fn create_directory(parent: &Path) -> io::Result<TempDir> {
     let parent = parent.canonicalize()?;
     tempfile::Builder::new()
         .prefix("sqlrep-bench-")
+        .permissions(Permissions::from_mode(0o700))
         .tempdir_in(parent)
 }
 
@@ -115,12 +150,14 @@ impl Printer {
     }
 }
 
-fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Result<(), BenchError> {
+fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Result<(), Failure> {
     let on_report = &mut |report: Report| printer.take(&report, report.json());
     let env = Env::real();
+    let open_disk = || RealDisk::open(directory).map_err(BenchError::Disk);
     match &bench.benchmark {
+        Benchmark::Compare(arguments) => compare::run(arguments, directory, printer)?,
         Benchmark::Log(measure) => {
-            let disk = with_sync_floor(RealDisk::open(directory)?, measure.floor(), &env);
+            let disk = with_sync_floor(open_disk()?, measure.floor(), &env);
             on_report(log(LogBench {
                 rounds: measure.rounds.or(ROUNDS),
                 slice: measure.slice.get(),
@@ -128,7 +165,7 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
             })?);
         }
         Benchmark::Store(measure) => {
-            let disk = Arc::new(RealDisk::open(directory)?);
+            let disk = Arc::new(open_disk()?);
             on_report(store(&StoreBench {
                 rounds: measure.rounds.or(ROUNDS),
                 slice: measure.slice.get(),
@@ -368,6 +405,7 @@ fn describe_host() -> Vec<String> {
     let processors = processors.map(|count| format!("{count} processors"));
     [concat!("sqlrep ", env!("CARGO_PKG_VERSION")).to_owned()]
         .into_iter()
+        .chain((!is_optimized()).then(|| "unoptimized build: times are misleading".to_owned()))
         .chain(processors)
         .chain([format!(
             "{} {}",

@@ -1,0 +1,128 @@
+//! `sqlrep bench compare`: finds the better mode for built-in workloads or for the user's scripts.
+//! This module is internal to sqlrep.
+//!
+//! Two clusters, the *sides*, take turns with the same requests. Unlike [`modes`](crate::modes),
+//! this benchmark spends no time on baselines, because a verdict needs only ratios within a round.
+//! The slow link gets its own clusters, so that the other cases don't pay for relays.
+
+mod case;
+mod database;
+mod error;
+mod expression;
+mod outcome;
+mod page;
+mod rounds;
+mod script;
+mod setup;
+mod traffic;
+mod work;
+
+pub use case::WORKLOADS;
+pub use error::CompareError;
+pub use outcome::{Outcome, summarize};
+pub use page::page;
+pub use work::ScriptFile;
+
+use crate::BenchError;
+use crate::modes::MODES;
+use case::{Case, Condition};
+use sqlrep_env::Env;
+use sqlrep_node::Mode;
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::time::Duration;
+use work::Mix;
+
+/// Configuration of the comparison.
+pub struct CompareBench {
+    /// Path of the `sqlrep` binary that runs the nodes.
+    pub program: PathBuf,
+    /// An empty directory on the disk under test.
+    pub directory: PathBuf,
+    /// The source of time.
+    pub env: Env,
+    /// The mode of both sides, if a mode is compared with itself.
+    pub same: Option<Mode>,
+    /// Number of rounds for each case.
+    pub rounds: usize,
+    /// Duration of each side's slice of a round.
+    pub slice: Duration,
+    /// Number of clients, which otherwise depends on the workload.
+    pub clients: Option<usize>,
+    /// Bandwidth of the slow link, in Mbit/s.
+    pub link_mbit: NonZeroU32,
+    /// The selected [`WORKLOADS`]. An empty selection means all.
+    pub workloads: Vec<String>,
+    /// The SQLite file on whose copy the scripts run.
+    pub database: Option<PathBuf>,
+    /// The scripts that replace the built-in workloads.
+    pub scripts: Vec<ScriptFile>,
+}
+
+impl CompareBench {
+    fn sides(&self) -> [String; 2] {
+        match self.same {
+            Some(mode) => ["A", "B"].map(|side| format!("{mode} mode {side}")),
+            None => MODES.map(|mode| format!("{mode} mode")),
+        }
+    }
+}
+
+/// The progress of a comparison.
+pub enum Event {
+    /// The step with this description begins.
+    Step(String),
+    /// The round with this number begins.
+    Round(usize),
+    /// A case has its verdict.
+    Finished(Box<Outcome>),
+}
+
+/// Runs the comparison. Dropping the future kills the nodes and waits for them.
+///
+/// # Errors
+///
+/// Fails if neither mode can use the database or a script, or if a node fails.
+pub async fn compare(
+    bench: &CompareBench,
+    on_event: &mut dyn FnMut(Event),
+) -> Result<(), CompareError> {
+    let mix = Mix::read(&bench.scripts)?;
+    let cases = match &mix {
+        Some(mix) => Case::for_scripts(mix),
+        None => Case::built_in(&bench.workloads),
+    };
+    let copy = bench.database.as_ref().map(|file| {
+        on_event(Event::Step(format!("copying {}", file.display())));
+        database::copy(file, &bench.directory)
+    });
+    let copy = copy.transpose()?;
+    let is_slow = |case: &Case| case.condition == Condition::SlowLink;
+    let (mut step, mut next_job) = (0, 0);
+    for group in cases.chunk_by(|one, next| is_slow(one) == is_slow(next)) {
+        on_event(Event::Step(
+            "starting two clusters of three nodes".to_owned(),
+        ));
+        let directory = bench.directory.join("clusters");
+        let pair = setup::start(bench, &directory, is_slow(&group[0])).await?;
+        let rejections = setup::prepare(bench, &pair, copy.as_deref(), mix.as_ref()).await?;
+        if !rejections.is_empty() {
+            for outcome in rejections {
+                on_event(Event::Finished(Box::new(outcome)));
+            }
+            return Ok(());
+        }
+        for case in group {
+            step += 1;
+            let title = case.title(bench.link_mbit);
+            on_event(Event::Step(format!("[{step}/{}] {title}", cases.len())));
+            let on_round = &mut |round| on_event(Event::Round(round));
+            let samples = rounds::run(bench, &pair, case, &mut next_job, on_round).await?;
+            let outcome = Outcome::measured(title, case, bench.sides(), samples);
+            on_event(Event::Finished(Box::new(outcome)));
+        }
+        drop(pair);
+        std::fs::remove_dir_all(directory).map_err(BenchError::Runtime)?;
+    }
+    Ok(())
+}

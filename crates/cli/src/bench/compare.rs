@@ -1,0 +1,89 @@
+//! `sqlrep bench compare`: shows the progress of the comparison, prints its verdicts, and stops it
+//! on a signal.
+
+use super::arguments::CompareArguments;
+use super::{Failure, Printer, describe_host, is_optimized};
+use crate::node::Mode;
+use crate::signals::Signals;
+use crate::terminal;
+use sqlrep_bench::BenchError;
+use sqlrep_bench::compare::{CompareBench, Event, compare, page, summarize};
+use sqlrep_env::Env;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Returns the default of `--dir`, which avoids the directory of the user's database.
+pub(super) fn choose_directory(arguments: &CompareArguments) -> PathBuf {
+    let current = PathBuf::from(".");
+    // An invalid path is reported when it is opened.
+    let database = arguments.database.as_deref().map(Path::canonicalize);
+    match (database, current.canonicalize()) {
+        (Some(Ok(database)), Ok(here)) if database.parent() == Some(&here) => {
+            let other = std::env::temp_dir();
+            terminal::note(&format!(
+                "measuring the disk of {}; --dir selects another disk\n",
+                other.display()
+            ));
+            other
+        }
+        _ => current,
+    }
+}
+
+/// Runs the comparison. If it ends early, the finished workloads are still reported.
+pub(super) fn run(
+    arguments: &CompareArguments,
+    directory: &Path,
+    printer: &mut Printer,
+) -> Result<(), Failure> {
+    let bench = CompareBench {
+        program: std::env::current_exe().map_err(BenchError::Runtime)?,
+        directory: directory.to_owned(),
+        env: Env::real(),
+        same: arguments.same.map(Mode::to_node_mode),
+        rounds: arguments.rounds,
+        slice: Duration::from_millis(arguments.slice_ms),
+        clients: arguments.clients,
+        link_mbit: arguments.link_mbit,
+        workloads: arguments.work.clone(),
+        database: arguments.database.clone(),
+        scripts: arguments.script.clone(),
+    };
+    let mut outcomes = Vec::new();
+    let result = run_until_signal(&bench, &mut |event| match event {
+        Event::Step(step) => terminal::note(&format!("{step}\n")),
+        Event::Round(round) if io::stderr().is_terminal() => {
+            terminal::transient_note(&format!("round {round} of {}", bench.rounds));
+        }
+        Event::Round(_) => {}
+        Event::Finished(outcome) => outcomes.push(*outcome),
+    });
+    terminal::clear_transient_note();
+    if outcomes.is_empty() {
+        return result;
+    }
+    match &mut printer.json {
+        Some(all) => all.extend(outcomes.iter().map(|one| one.json(is_optimized()))),
+        None => printer.printed = terminal::out(&summarize(&outcomes)),
+    }
+    let written = arguments.html.file.clone().map_or(Ok(()), |file| {
+        std::fs::write(&file, page(&bench, &outcomes, &describe_host()))
+            .map_err(|source| Failure::Report { file, source })
+    });
+    result.and(written)
+}
+
+fn run_until_signal(bench: &CompareBench, on_event: &mut dyn FnMut(Event)) -> Result<(), Failure> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().map_err(BenchError::Runtime)?;
+    runtime.block_on(async {
+        let mut signals = Signals::listen().map_err(BenchError::Runtime)?;
+        tokio::select! {
+            // Ctrl-C also reaches the nodes, whose exit must not be reported as an error.
+            biased;
+            () = signals.stop() => Err(Failure::Interrupted),
+            result = compare(bench, on_event) => Ok(result?),
+        }
+    })
+}
