@@ -394,6 +394,7 @@ fn compare_script(script: &str) -> (Value, String) {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn script_is_compared_under_each_condition_and_its_errors_are_counted() {
     let (all, html) = compare_script("\\set x random(1, 2)\r\nINSERT INTO t VALUES (:x)");
     for (at, condition) in ["normal", "catch-up", "slow-link"].into_iter().enumerate() {

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 pub enum CompareError {
     #[error(transparent)]
     Bench(#[from] BenchError),
+    #[error("{side} stalled: {source}")]
+    Stalled { side: String, source: BenchError },
     #[error("failed to copy {}: {source}", file.display())]
     Copy { file: PathBuf, source: io::Error },
     #[error("{} is not a SQLite database", .0.display())]

@@ -25,7 +25,9 @@ pub use work::ScriptFile;
 
 use crate::BenchError;
 use crate::modes::MODES;
+use crate::modes::verdict::Verdict;
 use case::{Case, Condition};
+use rounds::Samples;
 use sqlrep_env::Env;
 use sqlrep_node::Mode;
 use std::num::NonZeroU32;
@@ -117,7 +119,17 @@ pub async fn compare(
             let title = case.title(bench.link_mbit);
             on_event(Event::Step(format!("[{step}/{}] {title}", cases.len())));
             let on_round = &mut |round| on_event(Event::Round(round));
-            let samples = rounds::run(bench, &pair, case, &mut next_job, on_round).await?;
+            let samples = match rounds::run(bench, &pair, case, &mut next_job, on_round).await {
+                // A link that is too slow for a mode is a result, but leaves its cluster unusable.
+                Err(error @ CompareError::Stalled { .. }) if is_slow(case) => {
+                    let mut outcome =
+                        Outcome::measured(title, case, bench.sides(), Samples::default());
+                    outcome.verdict = Verdict::withheld(format!("{error}; raise --link-mbit"));
+                    on_event(Event::Finished(Box::new(outcome)));
+                    break;
+                }
+                samples => samples?,
+            };
             let outcome = Outcome::measured(title, case, bench.sides(), samples);
             on_event(Event::Finished(Box::new(outcome)));
         }

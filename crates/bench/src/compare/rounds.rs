@@ -98,8 +98,14 @@ impl Plan<'_> {
         *next_job += JOB_NUMBER_STRIDE;
         let jobs = *next_job..*next_job + self.backlog.unwrap_or(JOB_NUMBER_STRIDE);
         let mut run = async |side: usize| {
-            self.run_slice(&pair[side], jobs.clone(), &mut tallies[side])
-                .await
+            let slice = self.run_slice(&pair[side], jobs.clone(), &mut tallies[side]);
+            slice.await.map_err(|error| match error {
+                CompareError::Bench(source @ BenchError::Late { .. }) => {
+                    let side = self.bench.sides()[side].clone();
+                    CompareError::Stalled { side, source }
+                }
+                other => other,
+            })
         };
         let first = usize::from(is_reversed(round, 0));
         let mut both = [run(first).await?, run(1 - first).await?];
