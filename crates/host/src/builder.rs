@@ -81,7 +81,8 @@ impl Builder {
     }
 
     /// Encrypts the traffic between nodes, and admits only nodes whose file has the same secret,
-    /// such as the output of `openssl rand -hex 32`.
+    /// such as the output of `openssl rand -hex 32`. A different secret is reported as an invalid
+    /// peer certificate.
     pub fn secret_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.secret = Some(path.into());
         self

@@ -60,7 +60,7 @@ async fn only_a_node_with_the_secret_joins() {
         let node = other.node(0).join(&site.addresses).secret_file(file);
         Simple::count(&Simple::start(node).await?).await
     };
-    assert_fails(count_with(wrong).await, "secret");
+    assert_fails(count_with(wrong).await, "invalid peer certificate");
     assert_eq!(count_with(secret).await.unwrap(), 1);
 }
 

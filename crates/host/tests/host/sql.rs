@@ -54,11 +54,16 @@ async fn a_query_that_finds_damage_starts_a_repair<M: SqlMode>() {
     let [a, b, c] = site.start_three::<Sql<M>>().await;
     let create = "CREATE TABLE large AS SELECT zeroblob(100000) AS x";
     a.execute(Request::execute(create)).await.unwrap();
+    a.query(Request::query("SELECT 1")).await.unwrap();
+    let created = a.member().status().applied;
     for (host, key) in [(&a, "a"), (&b, "b")] {
         lead(host).await;
         Sql::add(host, key).await.unwrap();
     }
-    assert_eq!(Sql::count(&c).await.unwrap(), 2);
+    until("the table is in the file", async || {
+        c.member().checkpoint(true).await.unwrap() >= created
+    })
+    .await;
     c.stop().await.unwrap();
     let generations = fs::read_dir(site.directory(2).join("db")).unwrap();
     let mut files = generations.map(|entry| entry.unwrap().path().join("main.db"));
