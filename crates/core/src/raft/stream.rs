@@ -42,6 +42,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
+/// The time that a request may take for each of its bytes, which corresponds to 2 Mbit/s. A retry
+/// starts from the first byte, so under a fixed timeout a large entry might never arrive.
+const TIME_PER_BYTE: Duration = Duration::from_micros(4);
+
 /// The reason why a stream failed.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
@@ -62,8 +66,8 @@ struct Window {
     /// Maximum number of append requests in flight.
     requests: usize,
     slots: Semaphore,
-    /// The requests in flight, in the order in which their responses arrive.
-    in_flight: Lock<VecDeque<Sent>>,
+    /// The requests in flight and their sizes, in the order in which their responses arrive.
+    in_flight: Lock<VecDeque<(Sent, u32)>>,
     /// One past the last entry that the follower has acknowledged on this stream, or zero if there
     /// is none yet.
     matched_end: AtomicU64,
@@ -151,8 +155,8 @@ struct Responses {
     done: bool,
 }
 
-/// Returns the timeout for an append request. It allows for a slow sync but is shorter than TCP's
-/// own timeouts.
+/// Returns the timeout for a small append request. It allows for a slow sync but is shorter than
+/// TCP's own timeouts.
 fn silence_max(settings: &Settings) -> Duration {
     Duration::from_millis(settings.election_timeout_max_ms.max(1000))
 }
@@ -228,7 +232,7 @@ impl Requests {
                 return std::future::pending().await;
             };
             let sent = (vote_out(&request.vote).term, self.proofs.now());
-            window.in_flight.lock().push_back(sent);
+            window.in_flight.lock().push_back((sent, 0));
             debug_assert!(
                 window.in_flight.lock().len() <= window.requests,
                 "requests in flight exceed the window"
@@ -242,6 +246,9 @@ impl Requests {
             );
             let frame = codec::encode(&request);
             drop(request);
+            if let Some((_, bytes)) = window.in_flight.lock().back_mut() {
+                *bytes = u32::try_from(frame.len()).unwrap_or(u32::MAX);
+            }
             if sender.send(frame).await.is_err() {
                 // The receiving half sees the same broken link and reports it.
                 return;
@@ -298,7 +305,7 @@ impl Responses {
             tokio::select! {
                 biased;
                 frame = self.receiver.receive() => frame?,
-                () = waited => return Err(StreamError::Silent(self.silence_max)),
+                waited = waited => return Err(StreamError::Silent(waited)),
                 at = cut_off(self.window.matched(), &mut self.cut_offs) => {
                     return Err(StreamError::CutOff(at));
                 }
@@ -311,7 +318,7 @@ impl Responses {
                 false => Err(StreamError::Ended),
             };
         };
-        let Some(sent) = self.window.in_flight.lock().pop_front() else {
+        let Some((sent, _)) = self.window.in_flight.lock().pop_front() else {
             let what = "received a response without a request".to_owned();
             return Err(CodecError::Meaning(what).into());
         };
@@ -340,16 +347,18 @@ async fn cut_off(
     matched
 }
 
-/// Waits until requests have been in flight for the whole duration `limit`. The caller drops this
-/// future when a response arrives.
-async fn silence(window: &Window, limit: Duration) {
+/// Waits until the oldest request has been in flight for `limit` plus the time for its bytes, and
+/// returns that sum. The caller drops this future when a response arrives.
+async fn silence(window: &Window, limit: Duration) -> Duration {
     let mut before = false;
     loop {
-        let now = !window.is_drained();
-        if before && now {
-            return;
+        let oldest = window.in_flight.lock().front().map(|(_, bytes)| *bytes);
+        if before && let Some(bytes) = oldest {
+            let transfer = TIME_PER_BYTE * bytes;
+            tokio::time::sleep(transfer).await;
+            return limit + transfer;
         }
-        before = now;
+        before = oldest.is_some();
         tokio::time::sleep(limit).await;
     }
 }
@@ -403,7 +412,7 @@ mod tests {
         window
             .in_flight
             .lock()
-            .resize(in_flight, (crate::Term(1), proofs.now()));
+            .resize(in_flight, ((crate::Term(1), proofs.now()), 0));
         let gate = Arc::new(Gate::new(NodeId::new(1).unwrap(), clock));
         let to = NodeId::new(2).unwrap();
         let requests = Requests {

@@ -38,6 +38,7 @@ mod recording;
 mod rejoin;
 mod reserve;
 mod scenarios;
+mod slow_link;
 mod snapshots;
 mod standby;
 mod stop;
