@@ -2,11 +2,12 @@
 
 use crate::directory::{Directory, Kind};
 use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter};
+use crate::standing::{enter_and_watch, store_cluster_id};
 use crate::{Host, HostError};
 use sqlrep_access::Trust;
 use sqlrep_core::{
-    BootstrapPlan, ClusterId, Genesis, KeyLimits, LogStore, Member, NoPeerService, PanicAlarm,
-    Parts, Peer, Settings, StateMachine, StorageError,
+    BootstrapPlan, Genesis, KeyLimits, Member, NoPeerService, PanicAlarm, Parts, Peer, Settings,
+    StateMachine, StorageError,
 };
 use sqlrep_transport_tcp::{
     Identity, LinkTls, Listener, Options, Sockets, TcpTransport, TlsSockets, system_sockets,
@@ -24,8 +25,8 @@ const JOIN_WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// The configuration of one node. The same configuration restarts it.
 ///
 /// Starting a node blocks the calling task while it opens the directory. It doesn't wait for the
-/// other nodes; the first write or read does. Without [`cluster`](Self::cluster) or
-/// [`join`](Self::join), a new node forms a cluster alone.
+/// other nodes; the first write or read does. Every node needs either
+/// [`cluster`](Self::cluster) or [`join`](Self::join), and 128 MiB of disk space for its log.
 #[must_use]
 pub struct Builder {
     directory: PathBuf,
@@ -34,6 +35,8 @@ pub struct Builder {
     join: Vec<String>,
     is_founder: bool,
     sockets: Arc<dyn Sockets>,
+    /// Whether the sockets are TCP. Others may have any form of address.
+    is_tcp: bool,
     secret: Option<PathBuf>,
     tuning: Settings,
 }
@@ -52,14 +55,18 @@ impl Builder {
             join: Vec::new(),
             is_founder: false,
             sockets: system_sockets(&Options::default()),
+            is_tcp: true,
             secret: None,
             tuning: Settings::default(),
         }
     }
 
-    /// Lists the addresses of all founding nodes, including this one. They form a cluster once all
+    /// Lists the addresses of all nodes, including this one. They form a cluster once all
     /// of them run. If the cluster exists, a node with an empty directory joins it, and replaces
     /// the member that had its address.
+    ///
+    /// Keep the list up to date when you add nodes. If all listed nodes have lost their data while
+    /// the others are down, they form a new, empty cluster.
     pub fn cluster(self, addresses: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         Self {
             is_founder: true,
@@ -90,7 +97,7 @@ impl Builder {
 
     /// Replaces TCP with your own sockets, or with [`TlsSockets`] that have your certificates.
     pub fn sockets(mut self, sockets: Arc<dyn Sockets>) -> Self {
-        self.sockets = sockets;
+        (self.sockets, self.is_tcp) = (sockets, false);
         self
     }
 
@@ -151,18 +158,15 @@ impl Builder {
         let stored = identity.cluster;
         let writer = IdentityWriter::start(&*env.executor, disk.clone(), identity, Clone::clone);
         tasks.spawn(alarm.watch(store_cluster_id(cluster, writer, stored)));
-        let called = (plan.join.is_empty() && log.state().last.is_none()).then(|| tcp.clone());
-        let ((sender, joined), joining) = (watch::channel(None), member.clone());
-        tasks.spawn(alarm.watch(async move {
-            sender.send_replace(Some(duties::enter_cluster(&joining, plan, called).await));
-        }));
+        let (sender, standing) = watch::channel(None);
+        tasks.spawn(alarm.watch(enter_and_watch(member.clone(), tcp.clone(), plan, sender)));
         Ok(Host {
             member,
             machine,
             tcp,
             log,
             log_failure,
-            joined,
+            standing,
             tasks,
             request_bytes_max,
             directory,
@@ -179,6 +183,15 @@ impl Builder {
                 "the other nodes can't reach this node at {address}; name a host and a fixed port, \
                  and pass a wildcard address to Builder::listen"
             )));
+        }
+        if self.join.is_empty() {
+            let what = "list the nodes in Builder::cluster, even if this is the only one";
+            return Err(HostError::Invalid(what.to_owned()));
+        }
+        let mut all = self.join.iter().chain([address]);
+        if let Some(invalid) = all.find(|it| self.is_tcp && !is_host_and_port(it)) {
+            let what = format!("invalid address {invalid:?}: expected HOST:PORT");
+            return Err(HostError::Invalid(what));
         }
         if self.is_founder && !self.join.contains(address) {
             return Err(HostError::Invalid(format!(
@@ -239,15 +252,8 @@ impl Builder {
     }
 }
 
-async fn store_cluster_id(
-    mut cluster: ClusterWatch,
-    writer: IdentityWriter<IdentityFile>,
-    mut stored: ClusterId,
-) {
-    while let Some((_, id)) = cluster.next(stored, |_, _| false).await {
-        if id != stored {
-            writer.store(move |identity| identity.cluster = id).await;
-            stored = id;
-        }
-    }
+fn is_host_and_port(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains(['/', ' ', ',']) && port.parse::<u16>().is_ok()
+    })
 }

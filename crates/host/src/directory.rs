@@ -3,7 +3,7 @@
 use crate::HostError;
 use crate::duties::{self, DirectoryLock, IdentityFile};
 use sqlrep_core::NodeId;
-use sqlrep_disk::{Disk, RealDisk};
+use sqlrep_disk::{Disk, DiskError, RealDisk};
 use sqlrep_env::Env;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +30,11 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(crate) fn lock(path: &Path) -> Result<Self, HostError> {
-        let (disk, _lock) = DirectoryLock::acquire(Arc::new(RealDisk::open(path)?))?;
+        let (disk, _lock) = match DirectoryLock::acquire(Arc::new(RealDisk::open(path)?)) {
+            // The disk's own message names a flag of `sqlrep node`.
+            Err(DiskError::Locked { directory }) => return Err(HostError::Locked(directory)),
+            locked => locked?,
+        };
         let env = Env::real();
         Ok(Self { disk, env, _lock })
     }
@@ -45,7 +49,7 @@ impl Directory {
             Some(stored) => {
                 return Err(HostError::Invalid(format!(
                     "this data directory uses {} mode, not {}; open it with the state machine that \
-                     created it, or choose another directory",
+                     created it, or use an empty directory",
                     stored.mode, kind.mode
                 )));
             }

@@ -20,7 +20,10 @@ pub enum HostError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The data directory is in use, or an operation on it failed.
+    /// Another node has locked the data directory.
+    #[error("another process uses the data directory {0}; stop it, or choose another directory")]
+    Locked(String),
+    /// An operation on the data directory failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The `identity` file is missing, corrupt or from a newer release.
@@ -62,7 +65,7 @@ impl HostError {
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
-            Self::Listen { .. } | Self::NotJoined(_) => Retry::Safe,
+            Self::Listen { .. } | Self::Locked(_) | Self::NotJoined(_) => Retry::Safe,
             Self::Disk(error) => error.retry(),
             Self::Member(error) => error.retry(),
             Self::Write(error) => error.retry(),

@@ -1,10 +1,11 @@
 //! The handle of a running host.
 
 use crate::directory::Directory;
+use crate::standing::Standing;
 use crate::{HostError, duties};
 use sqlrep_core::{
-    IdempotencyKey, JoinOutcome, Member, MemberError, ReadBound, ReadError, ReadLevel, Route,
-    StateMachine, StorageError, Transport, Written,
+    IdempotencyKey, Member, MemberError, ReadBound, ReadError, ReadLevel, Route, StateMachine,
+    StorageError, Transport, Written,
 };
 use sqlrep_raft_log::RaftLog;
 use sqlrep_transport_tcp::TcpTransport;
@@ -33,31 +34,46 @@ pub struct Host<M: StateMachine> {
     pub(crate) tcp: Arc<TcpTransport>,
     pub(crate) log: Arc<RaftLog>,
     pub(crate) log_failure: watch::Receiver<Option<StorageError>>,
-    pub(crate) joined: watch::Receiver<Option<Result<JoinOutcome, MemberError>>>,
+    pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) tasks: JoinSet<()>,
     pub(crate) request_bytes_max: usize,
     pub(crate) directory: Directory,
 }
 
 impl<M: StateMachine> Host<M> {
-    /// Returns the Raft member, which reports the status, removes members and transfers leadership.
+    /// Returns the Raft member, which reports the status and transfers leadership.
     #[must_use]
     pub fn member(&self) -> &Member<M> {
         &self.member
     }
 
+    /// Removes the member at `address` from the cluster, whether or not it is running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no such member, or if no majority would remain.
+    pub async fn remove(&self, address: &str) -> Result<(), HostError> {
+        self.catch_up().await?;
+        let members = self.member.status().members;
+        let found = members.iter().find(|(_, it)| it.peer.raft == address);
+        let unknown = || HostError::Invalid(format!("no member has the address {address}"));
+        let (node, _) = found.ok_or_else(unknown)?;
+        Ok(self.member.remove(*node, WAIT_MAX).await?)
+    }
+
     /// Waits until this node can't continue, because its disk has failed, one of its tasks has
-    /// panicked or the cluster has rejected it. The application should then exit.
+    /// panicked or the cluster has rejected or removed it. The application should then exit.
     pub async fn failed(&self) -> HostError {
         tokio::select! {
             biased;
-            error = first_value(&self.log_failure) => MemberError::from(error).into(),
-            Err(error) = first_value(&self.joined) => error.into(),
+            error = wait_for(&self.log_failure, |_| true) => MemberError::from(error).into(),
+            Err(error) = wait_for(&self.standing, Result::is_err) => error.into(),
             error = self.member.failed() => error.into(),
         }
     }
 
-    /// Transfers leadership, stops Raft, writes a checkpoint and unlocks the directory.
+    /// Transfers leadership, stops Raft, writes a checkpoint and unlocks the directory. Take a
+    /// shared host out of its `Arc` with [`Arc::into_inner`] once its tasks have ended.
     ///
     /// # Errors
     ///
@@ -78,7 +94,7 @@ impl<M: StateMachine> Host<M> {
     /// Waits until this node is a member, and returns the deadline for the rest of a call.
     pub(crate) async fn begin_call(&self) -> Result<Instant, HostError> {
         let deadline = Instant::now() + WAIT_MAX;
-        let joined = timeout_at(deadline, first_value(&self.joined)).await;
+        let joined = timeout_at(deadline, wait_for(&self.standing, |_| true)).await;
         joined.map_err(|_| self.not_joined())??;
         Ok(deadline)
     }
@@ -130,11 +146,11 @@ impl<M: StateMachine> Drop for Host<M> {
     }
 }
 
-/// Waits for a value. Never returns if the sender is dropped without one.
-async fn first_value<T: Clone>(receiver: &watch::Receiver<Option<T>>) -> T {
+/// Waits for a value that is `wanted`. Never returns if the sender is dropped without one.
+async fn wait_for<T: Clone>(receiver: &watch::Receiver<Option<T>>, wanted: fn(&T) -> bool) -> T {
     let mut receiver = receiver.clone();
     let value = receiver
-        .wait_for(Option::is_some)
+        .wait_for(|value| value.as_ref().is_some_and(wanted))
         .await
         .ok()
         .and_then(|value| value.clone());

@@ -31,6 +31,7 @@ mod host;
 mod simple;
 #[cfg(feature = "sql")]
 mod sql;
+mod standing;
 
 pub use builder::Builder;
 pub use error::HostError;
@@ -38,3 +39,4 @@ pub use host::Host;
 pub use simple::{Replicated, SimpleMachine};
 #[cfg(feature = "sql")]
 pub use sql::{Sql, SqlMode};
+pub use sqlrep_core::Retry;

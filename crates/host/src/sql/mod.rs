@@ -95,12 +95,12 @@ impl<M: SqlMode> Host<Sql<M>> {
     }
 
     /// Runs one query on this node. It sees every write that was acknowledged before the call.
-    /// Dropping the future interrupts it.
+    /// Dropping the future interrupts it. A text with several queries returns the last one's rows.
     ///
     /// # Errors
     ///
-    /// Fails if the SQL fails or is not exactly one query, or if there is no majority. A node that
-    /// finds a damaged page fails its queries until the leader has repaired it.
+    /// Fails if the SQL fails or writes, if the request lists several statements, or if there is no
+    /// majority. A node that finds a damaged page fails its queries until it has been repaired.
     pub async fn query(&self, mut request: Request) -> Result<Rows, HostError> {
         self.catch_up().await?;
         request.shape = sqlrep_sql::Shape::Query;

@@ -1,8 +1,9 @@
 //! Kills, lost files and retries, with each kind of state machine.
 
-use crate::fixture::{Counter, Site, assert_fails, builder, lead, test_with, until};
+use crate::fixture::{Counter, Simple, Site, WAIT, assert_fails, builder, lead, test_with, until};
 use std::process::{Command, Stdio};
 use std::{env, fs, io, thread};
+use tokio::time::timeout;
 
 test_with!(
     page: crate::fixture::Page, statement: crate::fixture::Statement, simple: crate::fixture::Simple
@@ -112,4 +113,50 @@ async fn a_member_without_its_log_or_identity_does_not_start<C: Counter>() {
     assert_fails(C::start(site.node(0)).await, "this node's vote are lost");
     fs::remove_file(site.directory(0).join("identity")).unwrap();
     assert_fails(C::start(site.node(0)).await, "the file is missing");
+}
+
+#[tokio::test]
+async fn a_removed_node_fails_and_can_return_with_an_empty_directory() {
+    let site = Site::new(3);
+    let [a, _b, c] = site.start_three::<Simple>().await;
+    Simple::add(&c, "a").await.unwrap();
+    assert_fails(a.remove("127.0.0.1:1").await, "no member has the address");
+    a.remove(&site.addresses[2]).await.unwrap();
+    assert_fails::<()>(Err(timeout(WAIT, c.failed()).await.unwrap()), "was removed");
+    assert_fails(Simple::add(&c, "b").await, "was removed");
+    drop(c);
+    fs::remove_dir_all(site.directory(2)).unwrap();
+    assert_eq!(Simple::count(&site.start(2).await).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn a_sole_founder_that_formed_a_second_cluster_fails() {
+    let (site, others) = (Site::new(1), Site::new(2));
+    let join = async |node| {
+        Simple::start(others.node(node).join(&site.addresses))
+            .await
+            .unwrap()
+    };
+    let hosts = [site.start(0).await, join(0).await, join(1).await];
+    for host in hosts.iter().chain(&hosts) {
+        Simple::count(host).await.unwrap();
+    }
+    for host in &hosts {
+        let applied = host.member().status().applied;
+        until("the log is durable", async || {
+            host.member().status().log_durable >= applied
+        })
+        .await;
+    }
+    drop(hosts);
+    fs::remove_dir_all(site.directory(0)).unwrap();
+    let alone = site.start(0).await;
+    Simple::add(&alone, "a").await.unwrap();
+
+    let _others = (join(0).await, join(1).await);
+    assert_fails::<()>(
+        Err(timeout(WAIT, alone.failed()).await.unwrap()),
+        "another cluster",
+    );
+    assert_fails(Simple::add(&alone, "b").await, "another cluster");
 }

@@ -73,6 +73,19 @@ async fn an_unusable_address_creates_no_directory() {
             "can't reach",
         );
     }
+    for typo in [
+        "127.0.0.1:171830",
+        "127.0.0.1",
+        "http://127.0.0.1:1",
+        " 127.0.0.1:1",
+    ] {
+        assert_fails(
+            Simple::start(site.node(0).join([typo])).await,
+            "expected HOST:PORT",
+        );
+    }
+    let alone = builder(&site.directory(0), &site.addresses[0]);
+    assert_fails(Simple::start(alone).await, "list the nodes");
     let unlisted = site.node(0).cluster(&site.addresses[1..]);
     assert_fails(Simple::start(unlisted).await, "lack this node's address");
     assert!(!site.directory(0).exists());
@@ -98,7 +111,7 @@ async fn an_invalid_write_has_no_effect() {
 #[tokio::test]
 async fn a_node_can_run_in_a_spawned_task() {
     let site = Site::new(2);
-    let alone = |node| builder(&site.directory(node), &site.addresses[node]);
+    let alone = |node| site.node(node).cluster([&site.addresses[node]]);
     let (simple, page) = (alone(0), alone(1));
     let task = tokio::spawn(async move {
         let (simple, page) = (Simple::start(simple).await?, Page::start(page).await?);
