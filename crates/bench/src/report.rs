@@ -259,7 +259,7 @@ pub(crate) fn left_out(
     rounds: usize,
     left_out: &[usize],
 ) -> fmt::Result {
-    write!(f, "medians and ranges of {rounds} rounds")?;
+    write!(f, "medians and ranges of {}", format_rounds(rounds))?;
     match left_out.len() {
         0 => writeln!(f, ", none discarded"),
         count => {
@@ -290,6 +290,13 @@ pub(crate) fn table(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
         )?;
     }
     Ok(())
+}
+
+pub(crate) fn format_rounds(rounds: usize) -> String {
+    match rounds {
+        1 => "1 round".to_owned(),
+        other => format!("{other} rounds"),
+    }
 }
 
 #[cfg(test)]
@@ -340,5 +347,10 @@ mod tests {
         assert_eq!(rounds.left_out, [2]);
         let none = Rounds::run(2, || Ok(((), false)));
         assert!(matches!(none, Err(BenchError::Unsteady { rounds: 2 })));
+    }
+
+    #[test]
+    fn one_round_is_singular() {
+        assert_eq!([1, 2].map(format_rounds), ["1 round", "2 rounds"]);
     }
 }

@@ -6,11 +6,12 @@ use crate::waiting::until;
 use serde_json::Value;
 use std::sync::{Mutex, PoisonError};
 
+/// A benchmark saturates the disk. Several at once cause elections, which end a measurement.
+static MACHINE: Mutex<()> = Mutex::new(());
+
 /// Runs a benchmark, and retries while it exits with code 1 because the machine is too busy for a
 /// stable round.
 fn bench(arguments: &[&str]) -> Run {
-    // A benchmark saturates the disk. Several at once cause elections, which end a measurement.
-    static MACHINE: Mutex<()> = Mutex::new(());
     let _alone = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = format!("--dir={}", temp_dir.path().display());
@@ -380,7 +381,9 @@ fn compare_script(script: &str) -> (Value, String) {
     let path = |name| temp_dir.path().join(name).display().to_string();
     let [database, file, html] = ["app.db", "<a>.sql", "report.html"].map(path);
     let sqlite = rusqlite::Connection::open(&database).unwrap();
-    let schema = "PRAGMA journal_mode = WAL; CREATE TABLE t (x UNIQUE)";
+    let schema = "PRAGMA journal_mode = WAL; CREATE TABLE t (x UNIQUE);
+        CREATE VIEW v AS SELECT x FROM t;
+        CREATE TRIGGER i INSTEAD OF INSERT ON v BEGIN INSERT INTO t VALUES (new.x); END";
     sqlite.execute_batch(schema).unwrap();
     sqlite.close().unwrap();
     std::fs::write(&file, script).unwrap();
@@ -411,4 +414,118 @@ fn script_that_one_mode_rejects_is_a_verdict() {
     let (all, html) = compare_script("SELECT 1;\nINSERT INTO t VALUES (sqlite_version());");
     assert_eq!(all[0]["verdict"], "only page mode");
     assert!(html.contains("&lt;a&gt;.sql:2: "), "{html}");
+}
+
+#[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
+fn writes_that_change_no_row_are_counted() {
+    for (script, is_unchanged) in [
+        ("DELETE FROM t RETURNING x", true),
+        ("INSERT INTO t VALUES (NULL) RETURNING x", false),
+        ("INSERT INTO v VALUES (NULL)", false),
+    ] {
+        let (all, html) = compare_script(script);
+        assert_eq!(html.contains("changed no row"), is_unchanged, "{all}");
+    }
+}
+
+#[test]
+fn report_file_is_checked_before_the_benchmark() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| temp_dir.path().join(name).display().to_string();
+    for name in ["db", "other", "sql", "old"] {
+        let is_database = matches!(name, "db" | "other");
+        std::fs::write(
+            path(name),
+            if is_database {
+                "SQLite format 3\0"
+            } else {
+                "text"
+            },
+        )
+        .unwrap();
+    }
+    std::fs::hard_link(path("sql"), path("hard")).unwrap();
+    for (target, link) in [("db", "link"), ("db-wal", "dangling")] {
+        std::os::unix::fs::symlink(target, path(link)).unwrap();
+    }
+    // The missing directory ends a run whose report is accepted.
+    let check = |arguments: &[&str], html, code, message| {
+        let flags = ["--dir", &path("missing"), "--html", &path(html)];
+        let run = sqlrep(&[&["bench"], arguments, &flags].concat(), "");
+        assert!(
+            run.code == Some(code) && run.err.contains(message),
+            "{html}: {run:?}"
+        );
+    };
+    let compare = [
+        "compare",
+        "--database",
+        &path("link"),
+        "--script",
+        &path("sql@0"),
+    ];
+    for html in ["db", "link", "db-journal", "dangling", "sql", "hard"] {
+        check(&compare, html, 2, "would overwrite the input");
+    }
+    for arguments in [&compare[..], &["modes"], &["growth"]] {
+        check(arguments, "other", 2, "would overwrite a SQLite database");
+        for html in ["missing/new", "new/", "."] {
+            check(arguments, html, 1, "failed to write the report");
+        }
+        for html in ["old", "new", "/dev/stdout"] {
+            check(arguments, html, 2, "benchmark directory");
+        }
+    }
+    assert_eq!(std::fs::read(path("old")).unwrap(), b"text");
+    assert!(!std::fs::exists(path("new")).unwrap());
+}
+
+/// Starts a comparison through `wrapper`, and runs a shell command with its process ID as `$0` when
+/// the second case begins. Returns the exit code and both reports.
+#[cfg(target_os = "linux")]
+fn disturb_comparison(wrapper: &str, action: &str) -> (Option<i32>, String) {
+    use std::fs::{File, read_to_string};
+    let _alone = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = |name| temp_dir.path().join(name);
+    std::fs::write(path("sql"), "CREATE TABLE IF NOT EXISTS t (x)").unwrap();
+    let mut command = sqlrep_launcher::clean_command(wrapper);
+    command
+        .args([env!("CARGO_BIN_EXE_sqlrep"), "bench", "compare"])
+        .args(["--script=sql", "--html=html", "--rounds=3", "--slice-ms=50"])
+        .current_dir(&temp_dir)
+        .stdout(File::create(path("out")).unwrap())
+        .stderr(File::create(path("err")).unwrap());
+    let mut process = sqlrep_launcher::Process::spawn(&mut command).unwrap();
+    let read = |name| read_to_string(path(name)).unwrap();
+    until("the second case begins", || {
+        read("err").contains("[2/").then_some(())
+    });
+    let mut shell = std::process::Command::new("bash");
+    shell.args(["-c", action, &process.id().to_string()]);
+    assert!(shell.status().unwrap().success());
+    let status = process.wait_timeout(std::time::Duration::from_secs(180));
+    assert_eq!(std::fs::read_dir(&temp_dir).unwrap().count(), 4);
+    (status.unwrap().unwrap().code(), read("out") + &read("html"))
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
+fn hangup_ends_a_comparison_cleanly_except_under_nohup() {
+    for (wrapper, expected) in [("env", (Some(130), 2)), ("nohup", (Some(0), 0))] {
+        let (code, reports) = disturb_comparison(wrapper, "kill -HUP $0");
+        assert_eq!((code, reports.matches("is incomplete").count()), expected);
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
+fn exited_node_is_named_with_its_mode() {
+    let kill = "set -- $(cat /proc/$0/task/*/children); kill -KILL $4";
+    let (code, reports) = disturb_comparison("env", kill);
+    let notices = reports.matches("page mode: node 1 exited").count();
+    assert_eq!((code, notices), (Some(1), 2));
 }

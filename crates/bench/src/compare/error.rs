@@ -11,6 +11,11 @@ pub enum CompareError {
     Bench(#[from] BenchError),
     #[error("{side} stalled: {source}")]
     Stalled { side: String, source: BenchError },
+    #[error("{side}: {source}")]
+    Cluster {
+        side: String,
+        source: Box<BenchError>,
+    },
     #[error("failed to copy {}: {source}", file.display())]
     Copy { file: PathBuf, source: io::Error },
     #[error("{} is not a SQLite database", .0.display())]
@@ -55,6 +60,8 @@ pub enum Problem {
     Transaction,
     #[error("undefined variable :{0}; define it first, as in \\set {0} random(1, 1000)")]
     Undefined(String),
+    #[error("undefined variable :{0}; define it first, as in \\set {0} 1")]
+    UndefinedConstant(String),
     #[error("unsupported parameter {0}: use :name, and define it with \\set")]
     Parameter(String),
     #[error("invalid \\set: expected {expected}, but found {found}")]

@@ -56,7 +56,11 @@ impl Expression {
 /// Returns the index of the latest assignment to a variable.
 pub(super) fn resolve(names: &[String], name: &str) -> Result<usize, Problem> {
     let index = names.iter().rposition(|known| known == name);
-    index.ok_or_else(|| Problem::Undefined(name.to_owned()))
+    index.ok_or_else(|| match name {
+        // In pgbench, this is the size of the database.
+        "scale" => Problem::UndefinedConstant(name.to_owned()),
+        _ => Problem::Undefined(name.to_owned()),
+    })
 }
 
 /// Parses the tokens after `\set`. `names` has the variable of each earlier assignment.
@@ -130,7 +134,10 @@ impl<'a> Parser<'a> {
         } else if self.skip("+") {
             self.parse_operand()
         } else if self.skip(":") {
-            resolve(self.names, self.parse_name()?).map(Expression::Variable)
+            // An undefined operand is usually a bound, which pgbench takes from its command line.
+            let name = self.parse_name()?;
+            let variable = resolve(self.names, name).map(Expression::Variable);
+            variable.map_err(|_| Problem::UndefinedConstant(name.to_owned()))
         } else if self.skip("(") {
             let inside = self.parse_binary(0)?;
             self.close(inside)

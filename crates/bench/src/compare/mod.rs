@@ -6,6 +6,7 @@
 //! The slow link gets its own clusters, so that the other cases don't pay for relays.
 
 mod case;
+mod changes;
 mod database;
 mod error;
 mod expression;
@@ -90,7 +91,7 @@ pub async fn compare(
     on_event: &mut dyn FnMut(Event),
 ) -> Result<(), CompareError> {
     let mix = Mix::read(&bench.scripts)?;
-    let cases = match &mix {
+    let mut cases = match &mix {
         Some(mix) => Case::for_scripts(mix),
         None => Case::built_in(&bench.workloads),
     };
@@ -101,25 +102,31 @@ pub async fn compare(
     let copy = copy.transpose()?;
     let is_slow = |case: &Case| case.condition == Condition::SlowLink;
     let (mut step, mut next_job) = (0, 0);
-    for group in cases.chunk_by(|one, next| is_slow(one) == is_slow(next)) {
+    let steps = cases.len();
+    for group in cases.chunk_by_mut(|one, next| is_slow(one) == is_slow(next)) {
         on_event(Event::Step(
             "starting two clusters of three nodes".to_owned(),
         ));
         let directory = bench.directory.join("clusters");
-        let pair = setup::start(bench, &directory, is_slow(&group[0])).await?;
-        let rejections = setup::prepare(bench, &pair, copy.as_deref(), mix.as_ref()).await?;
+        let mut pair = setup::start(bench, &directory, is_slow(&group[0])).await?;
+        let rejections = setup::prepare(bench, &pair, copy.as_deref(), mix.as_ref()).await;
+        let rejections = setup::explain(bench, &mut pair, rejections).await?;
         if !rejections.is_empty() {
             for outcome in rejections {
                 on_event(Event::Finished(Box::new(outcome)));
             }
             return Ok(());
         }
+        let redirected = setup::find_redirected(&pair[0]).await;
+        let redirected = setup::explain(bench, &mut pair, redirected).await?;
         for case in group {
+            case.work.exempt(&redirected);
             step += 1;
             let title = case.title(bench.link_mbit);
-            on_event(Event::Step(format!("[{step}/{}] {title}", cases.len())));
+            on_event(Event::Step(format!("[{step}/{}] {title}", steps)));
             let on_round = &mut |round| on_event(Event::Round(round));
-            let samples = match rounds::run(bench, &pair, case, &mut next_job, on_round).await {
+            let samples = rounds::run(bench, &pair, case, &mut next_job, on_round).await;
+            let samples = match setup::explain(bench, &mut pair, samples).await {
                 // A link that is too slow for a mode is a result, but leaves its cluster unusable.
                 Err(error @ CompareError::Stalled { .. }) if is_slow(case) => {
                     let mut outcome =

@@ -2,19 +2,26 @@
 
 use super::case::{Case, Condition};
 use super::rounds::Samples;
-use super::traffic::Tally;
+use super::traffic::{ScriptTally, Tally};
 use crate::http::REPLICATED;
 use crate::modes::SubjectResult;
 use crate::modes::cluster::Measurement;
 use crate::modes::comparison::format_clients;
 use crate::modes::verdict::{Finding, Metric, RULE, Verdict};
-use crate::report::{Row, short};
+use crate::report::{Row, format_rounds, short};
 use serde_json::{Value, json};
 use std::fmt::Write;
 
 /// Maximum share of failed requests. Their cost is charged to the successful requests, so a larger
 /// share would compare the handling of errors instead of the workload.
 const FAILED_PERCENT_MAX: u64 = 10;
+
+/// Maximum share of a script's successful requests that change no row. Page mode replicates nothing
+/// for them, so they say little about the cost of the intended write.
+const UNCHANGED_PERCENT_MAX: u64 = 90;
+
+/// The median ratio beyond which an unclear difference is worth more rounds.
+const LARGE_RATIO: f64 = 1.2;
 
 /// One metric of both sides.
 pub(super) struct Figure {
@@ -127,7 +134,7 @@ impl Outcome {
         if let Some(backlog) = samples.backlog {
             put!(text, ", {backlog} requests behind");
         }
-        put!(text, ", {} rounds", samples.stable.len());
+        put!(text, ", {}", format_rounds(samples.stable.len()));
         if !samples.left_out.is_empty() {
             put!(text, ", {} discarded as unstable", samples.left_out.len());
         }
@@ -177,20 +184,64 @@ impl Outcome {
             json!({"location": location, "count": count, "message": message})
         });
         json["requests"] = tally.requests.into();
+        let scripts = tally.scripts.iter().map(|(name, counts)| {
+            json!({
+                "name": name,
+                "succeeded": counts.succeeded,
+                "failed": counts.failed,
+                "unchanged": counts.unchanged,
+            })
+        });
+        json["scripts"] = scripts.collect();
         json["errors"] = errors.collect();
         json
     }
 }
 
-/// Returns the verdict, which also lists the SQL errors.
+/// Returns the reason why a script's requests allow no verdict. Each script is judged separately,
+/// because a rare write can decide the verdict of many reads.
+fn find_distortion((name, counts): (&String, &ScriptTally)) -> Option<String> {
+    if counts.failed * 100 > (counts.succeeded + counts.failed) * FAILED_PERCENT_MAX {
+        return Some(format!(
+            "over {FAILED_PERCENT_MAX}% of the requests of {name} failed"
+        ));
+    }
+    (counts.unchanged * 100 > counts.succeeded * UNCHANGED_PERCENT_MAX).then(|| {
+        format!(
+            "over {UNCHANGED_PERCENT_MAX}% of the requests of {name} changed no row; the data \
+             isn't reset, so use writes that can repeat"
+        )
+    })
+}
+
+/// Returns the verdict of the figures alone.
+fn judge_findings(sides: &[String; 2], findings: &[Finding]) -> Verdict {
+    let mut verdict = Verdict::of(sides, findings);
+    let is_large = |one: &Finding| one.median.max(one.median.recip()) > LARGE_RATIO;
+    // Every verdict but "no clear difference" has a reason.
+    if verdict.reasons.is_empty() && findings.iter().any(is_large) {
+        let hint = "the medians differ, but the rounds vary too much; raise --rounds";
+        verdict.reasons.push(hint.to_owned());
+    }
+    verdict
+}
+
+/// Returns the verdict, which also lists the SQL errors and the writes that changed no row.
 fn judge(sides: &[String; 2], findings: &[Finding], tallies: &[Tally; 2]) -> Verdict {
-    let is_distorted = |tally: &Tally| tally.failed() * 100 > tally.requests * FAILED_PERCENT_MAX;
-    let mut verdict = match tallies.iter().any(is_distorted) {
-        true => Verdict::withheld(format!("over {FAILED_PERCENT_MAX}% of the requests failed")),
-        false => Verdict::of(sides, findings),
+    let mut scripts = tallies.iter().flat_map(|tally| &tally.scripts);
+    let mut verdict = match scripts.find_map(find_distortion) {
+        Some(reason) => Verdict::withheld(reason),
+        None => judge_findings(sides, findings),
     };
-    for (side, Tally { requests, errors }) in sides.iter().zip(tallies) {
-        for (location, (count, message)) in errors {
+    for (side, tally) in sides.iter().zip(tallies) {
+        for (name, counts) in tally.scripts.iter().filter(|(_, it)| it.unchanged > 0) {
+            verdict.reasons.push(format!(
+                "{side}: {} of {} successful requests of {name} changed no row",
+                counts.unchanged, counts.succeeded
+            ));
+        }
+        let requests = tally.requests;
+        for (location, (count, message)) in &tally.errors {
             verdict.reasons.push(format!(
                 "{side}: {count} of {requests} requests failed at {location}: {message}"
             ));
@@ -199,9 +250,14 @@ fn judge(sides: &[String; 2], findings: &[Finding], tallies: &[Tally; 2]) -> Ver
     verdict
 }
 
+pub(super) fn describe_early_end(cause: &str) -> String {
+    format!("This report is incomplete, because the comparison ended early: {cause}")
+}
+
 /// Returns the text report. The verdicts come last, where they stay visible in a terminal.
+/// `early_end` is the cause if the comparison didn't finish.
 #[must_use]
-pub fn summarize(outcomes: &[Outcome]) -> String {
+pub fn summarize(outcomes: &[Outcome], early_end: Option<&str>) -> String {
     let mut out = String::new();
     for one in outcomes.iter().filter(|one| !one.figures.is_empty()) {
         put!(out, "\n{}: {}\n", one.title, one.describe_rounds());
@@ -221,12 +277,38 @@ pub fn summarize(outcomes: &[Outcome]) -> String {
             put!(out, "      {reason}\n");
         }
     }
+    if let Some(cause) = early_end {
+        put!(out, "\n{}\n", describe_early_end(cause));
+    }
     out + &format!("\nEvery acknowledged write survives {REPLICATED}.\n{RULE}\n")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns 100 requests of the script `f` among many successful reads.
+    fn tally_with_reads(failed: u64, unchanged: u64) -> Tally {
+        let script = |name: &str, succeeded, failed, unchanged| {
+            (
+                name.to_owned(),
+                ScriptTally {
+                    succeeded,
+                    failed,
+                    unchanged,
+                },
+            )
+        };
+        Tally {
+            requests: 2000,
+            scripts: [
+                script("a", 1900, 0, 0),
+                script("f", 100 - failed, failed, unchanged),
+            ]
+            .into(),
+            ..Tally::default()
+        }
+    }
 
     #[test]
     fn errors_are_reported_and_too_many_withhold_the_verdict() {
@@ -235,13 +317,33 @@ mod tests {
         for (failed, summary) in [(10, "b"), (11, "no verdict")] {
             let errors = [("f:2".to_owned(), (failed, "UNIQUE".to_owned()))].into();
             let tally = Tally {
-                requests: 100,
                 errors,
+                ..tally_with_reads(failed, 0)
             };
             let verdict = judge(&sides, &findings, &[Tally::default(), tally]);
             assert_eq!(verdict.summary, summary);
-            let expected = format!("b: {failed} of 100 requests failed at f:2: UNIQUE");
+            let expected = format!("b: {failed} of 2000 requests failed at f:2: UNIQUE");
             assert_eq!(verdict.reasons[1], expected);
+        }
+    }
+
+    #[test]
+    fn unchanged_writes_are_reported_and_too_many_withhold_the_verdict() {
+        let findings = [Finding::of(Metric::Rate, vec![2.0; 12])];
+        for (unchanged, summary) in [(90, "b"), (91, "no verdict")] {
+            let tallies = [Tally::default(), tally_with_reads(0, unchanged)];
+            let verdict = judge(&["a", "b"].map(String::from), &findings, &tallies);
+            assert_eq!(verdict.summary, summary);
+            assert!(verdict.reasons[1].starts_with(&format!("b: {unchanged} of 100 ")));
+        }
+    }
+
+    #[test]
+    fn large_unclear_difference_suggests_more_rounds() {
+        for (ratio, has_hint) in [(2.0, true), (0.5, true), (1.1, false)] {
+            let findings = [Finding::of(Metric::Rate, [1.0, ratio, ratio].repeat(4))];
+            let verdict = judge_findings(&["a", "b"].map(String::from), &findings);
+            assert_eq!(verdict.reasons.concat().contains("--rounds"), has_hint);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The HTML report of a comparison: the verdicts, followed by the charts of each case.
 
 use super::CompareBench;
-use super::outcome::{Figure, Outcome};
+use super::outcome::{Figure, Outcome, describe_early_end};
 use crate::modes::chart::{Bar, Group, bars};
 use crate::modes::page::{chart, escaped, head, verdicts};
 use crate::report::short;
@@ -9,8 +9,14 @@ use sqlrep_node::Mode;
 use std::fmt::Write;
 
 /// Returns the HTML page. `about` holds short labels that describe the release and the machine.
+/// `early_end` is the cause if the comparison didn't finish.
 #[must_use]
-pub fn page(bench: &CompareBench, outcomes: &[Outcome], about: &[String]) -> String {
+pub fn page(
+    bench: &CompareBench,
+    outcomes: &[Outcome],
+    about: &[String],
+    early_end: Option<&str>,
+) -> String {
     let slices = format!("slices of {:?}", bench.slice);
     let chips = about.iter().chain([&slices]);
     let mut out = head("choosing a mode", "Which mode is better?", chips);
@@ -26,6 +32,10 @@ pub fn page(bench: &CompareBench, outcomes: &[Outcome], about: &[String]) -> Str
         "<p class=\"legend\"><span><i class=\"s\"></i>{first}</span>\
          <span><i class=\"p\"></i>{second}</span></p></header><main>"
     );
+    if let Some(cause) = early_end {
+        let notice = escaped(&describe_early_end(cause));
+        put!(out, "<section><p><strong>{notice}</strong></p></section>");
+    }
     write_sections(&mut out, outcomes);
     out + "</main><footer>Bars and their labels show medians over the rounds, and thin lines show \
            the range. A ratio divides the right side by the left within each round, and has its \

@@ -3,6 +3,7 @@
 //! A script becomes one request. Variables are bound as parameters, as an application would bind
 //! them, so that the nodes can reuse their prepared statements.
 
+use super::changes::has_changes;
 use super::error::{CompareError, Problem};
 use super::expression::{Expression, parse_assignment, resolve};
 use crate::http::client::post;
@@ -46,6 +47,8 @@ pub(super) struct Script {
     /// The line and the expression of each `\set`.
     assignments: Vec<(usize, Expression)>,
     statements: Vec<Statement>,
+    /// The indexes of the statements that write. Empty if a response doesn't show all changes.
+    writes: Vec<usize>,
 }
 
 impl Script {
@@ -71,16 +74,35 @@ impl Script {
             line += count_newlines(command);
             rest = &start[command.len()..];
         }
+        let statements = unwrap_transaction(file, &all)?.to_vec();
         Ok(Self {
             file: file.to_owned(),
             assignments,
-            statements: unwrap_transaction(file, &all)?.to_vec(),
+            writes: find_writes(&statements),
+            statements,
         })
     }
 
     pub(super) fn is_read_only(&self) -> bool {
         let mut kinds = self.statements.iter().map(Statement::kind);
         kinds.all(|kind| matches!(kind, StatementKind::Select | StatementKind::Values))
+    }
+
+    /// Stops looking for changes if a write names one of the `redirected` views and tables.
+    pub(super) fn exempt(&mut self, redirected: &[String]) {
+        let unquote = |name: &str| name.replace(['"', '\'', '`', '[', ']'], "").to_lowercase();
+        let names = Vec::from_iter(redirected.iter().map(|name| unquote(name)));
+        let is_redirected = |at: &usize| {
+            tokens(&self.statements[*at].sql).any(|word| names.contains(&unquote(word)))
+        };
+        if self.writes.iter().any(is_redirected) {
+            self.writes.clear();
+        }
+    }
+
+    /// Returns whether a successful response shows that the script's writes changed no row.
+    pub(super) fn is_unchanged(&self, body: &[u8]) -> bool {
+        !self.writes.is_empty() && !has_changes(body, &self.writes)
     }
 
     /// Returns `FILE:LINE` for a statement. A failed commit is attributed to the last statement.
@@ -112,6 +134,20 @@ impl Script {
         post(out, path, &body.to_string());
         Ok(())
     }
+}
+
+fn find_writes(statements: &[Statement]) -> Vec<usize> {
+    use StatementKind::{Create, Delete, Insert, Other, Pragma, Update, Vacuum};
+    let mut writes = Vec::new();
+    for (index, statement) in statements.iter().enumerate() {
+        match statement.kind() {
+            Insert | Update | Delete => writes.push(index),
+            // These can change the database without changing a row.
+            Create | Pragma | Vacuum | Other => return Vec::new(),
+            _ => {}
+        }
+    }
+    writes
 }
 
 /// Returns the text of a file, with a line feed after each line.
@@ -201,7 +237,16 @@ fn unwrap_transaction<'a>(
         [first, inside @ .., last] if (first.kind(), last.kind()) == enclosing => inside,
         _ => all,
     };
-    match inside.iter().rfind(|one| one.is_transaction_boundary()) {
+    // A leading BEGIN is at fault only if nothing else is.
+    let leading = inside
+        .first()
+        .is_some_and(|one| one.kind() == StatementKind::Begin);
+    let (begin, rest) = inside.split_at(usize::from(leading));
+    match rest
+        .iter()
+        .chain(begin)
+        .find(|one| one.is_transaction_boundary())
+    {
         Some(statement) => Err(Problem::Transaction.at(file, statement.line)),
         None if inside.is_empty() => Err(Problem::Empty.at(file, 1)),
         None => Ok(inside),
@@ -247,6 +292,8 @@ mod tests {
             ("SELECT\n1 \\gset", "f:2: unsupported meta-command \\gset"),
             ("SELECT 1\n\\set a 1", "f:2: the statement before"),
             ("SELECT\n\n:a;\n\\set a 1", "f:3: undefined variable :a"),
+            ("PRAGMA a;\nBEGIN;\nSELECT 1;\nEND", "f:2: a script is one"),
+            ("BEGIN;\nSELECT 1;", "f:1: a script is one"),
             ("SELECT ?", "f:1: unsupported parameter"),
             ("BEGIN;\nSELECT 1;\nROLLBACK;", "f:3: a script is one"),
             ("\n\\set a 1 / 0\nSELECT :a", "f:2: integer overflow"),
@@ -260,5 +307,53 @@ mod tests {
     fn no_truncated_script_causes_a_panic() {
         let valid = (0..TEXT.len()).filter(|end| body(&TEXT.as_bytes()[..*end]).is_ok());
         assert!(valid.count() < TEXT.len());
+    }
+
+    #[test]
+    fn hint_for_an_undefined_size_is_a_constant() {
+        for (text, end) in [
+            ("SELECT :scale", "scale 1"),
+            ("\\set a random(1, :rows)", "rows 1"),
+            ("SELECT :id", "id random(1, 1000)"),
+        ] {
+            let error = body(text.as_bytes()).unwrap_err().to_string();
+            assert!(error.ends_with(end), "{error}");
+        }
+    }
+
+    #[test]
+    fn request_is_unchanged_only_if_its_response_proves_it() {
+        for (sql, results, expected) in [
+            ("DELETE FROM t", r#"{"last_insert_id":1}"#, true),
+            (
+                "DELETE FROM t; DELETE FROM u",
+                r#"{},{"rows_affected":1}"#,
+                false,
+            ),
+            (
+                "SAVEPOINT s; DELETE FROM t",
+                r#"{"rows_affected":1},{}"#,
+                true,
+            ),
+            (
+                "DELETE FROM t RETURNING *",
+                r#"{"columns":["values"]}"#,
+                true,
+            ),
+            ("DELETE FROM t RETURNING *", r#"{"values":[[1]]}"#, false),
+            (
+                "SELECT 1; DELETE FROM t",
+                r#"{"columns":["\"}\\"],"values":[[1]]},{}"#,
+                true,
+            ),
+            ("SELECT 1 WHERE 0", "{}", false),
+            ("DELETE FROM t; DROP TABLE t", "{},{}", false),
+            ("DELETE FROM main.[My View]", "{}", false),
+        ] {
+            let mut script = Script::parse("f", sql.as_bytes()).unwrap();
+            script.exempt(&["my view".to_owned()]);
+            let body = format!("{{\"results\":[{results}]}}");
+            assert_eq!(script.is_unchanged(body.as_bytes()), expected, "{sql}");
+        }
     }
 }

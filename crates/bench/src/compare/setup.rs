@@ -1,6 +1,7 @@
 //! Starts and fills the clusters of both sides, and finds out whether they accept the user's work.
 
 use super::CompareBench;
+use super::changes::{parse_redirected, request_redirected};
 use super::error::CompareError;
 use super::outcome::Outcome;
 use super::script::Script;
@@ -8,7 +9,7 @@ use super::traffic::Reply;
 use super::work::Mix;
 use crate::BenchError;
 use crate::http::client::{Connection, Response, send_once};
-use crate::http::nodes::Nodes;
+use crate::http::nodes::{NODES, Nodes};
 use crate::modes::MODES;
 use crate::modes::cluster::{ClusterSpec, GroupCommit};
 use crate::modes::process_cluster::start_nodes;
@@ -25,13 +26,17 @@ const TRIALS: u64 = 20;
 /// Number of retries, and the pause before each, while a new cluster still changes its leader.
 const RETRIES: (usize, Duration) = (10, Duration::from_millis(500));
 
+/// Number of checks for an exited node, and the pause after each. A process closes its connections
+/// before its exit becomes visible.
+const EXIT_CHECKS: (usize, Duration) = (20, Duration::from_millis(50));
+
 const BYTES_PER_MBIT: NonZeroU64 = NonZeroU64::new(125_000).expect("the number isn't zero");
 
 pub(super) async fn start(
     bench: &CompareBench,
     directory: &Path,
     has_relays: bool,
-) -> Result<[Nodes; 2], BenchError> {
+) -> Result<[Nodes; 2], CompareError> {
     let start = async |side: usize| {
         let spec = ClusterSpec {
             mode: bench.same.unwrap_or(MODES[side]),
@@ -41,9 +46,46 @@ pub(super) async fn start(
             group_commit: GroupCommit::Enabled,
         };
         std::fs::create_dir_all(&spec.folder).map_err(BenchError::Runtime)?;
-        start_nodes(&bench.program, spec).await
+        let started = start_nodes(&bench.program, spec).await;
+        started.map_err(|source| blame(bench, side, source))
     };
     Ok([start(0).await?, start(1).await?])
+}
+
+fn blame(bench: &CompareBench, side: usize, source: BenchError) -> CompareError {
+    let side = bench.sides()[side].clone();
+    CompareError::Cluster {
+        side,
+        source: Box::new(source),
+    }
+}
+
+/// Replaces a failed request or a timeout with its cause, if a node has exited.
+pub(super) async fn explain<T>(
+    bench: &CompareBench,
+    pair: &mut [Nodes; 2],
+    result: Result<T, CompareError>,
+) -> Result<T, CompareError> {
+    if let Err(CompareError::Bench(_) | CompareError::Stalled { .. }) = result {
+        let (checks, pause) = EXIT_CHECKS;
+        for _ in 0..checks {
+            for (side, nodes) in pair.iter_mut().enumerate() {
+                let alive = (0..NODES).try_for_each(|node| nodes.alive(node));
+                alive.map_err(|source| blame(bench, side, source))?;
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+    result
+}
+
+/// Returns the views and tables whose triggers may write in place of a statement.
+pub(super) async fn find_redirected(nodes: &Nodes) -> Result<Vec<String>, CompareError> {
+    let (status, body) = send_once(nodes.http(0), &request_redirected()).await?;
+    Ok(parse_redirected(Response {
+        status,
+        body: &body,
+    })?)
 }
 
 /// Fills the clusters, tries each script, and then limits the bandwidth of any relays. Returns a

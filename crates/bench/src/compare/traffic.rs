@@ -49,10 +49,20 @@ impl Reply {
     }
 }
 
+/// The requests of one script.
+#[derive(Debug, Default)]
+pub(super) struct ScriptTally {
+    pub(super) succeeded: u64,
+    pub(super) failed: u64,
+    /// Number of successful requests whose writes changed no row.
+    pub(super) unchanged: u64,
+}
+
 /// The requests of one side, and their SQL errors.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) requests: u64,
+    pub(super) scripts: BTreeMap<String, ScriptTally>,
     /// The number of errors and the first message for each location. Messages can contain values,
     /// so keeping all of them would be unbounded.
     pub(super) errors: BTreeMap<String, (u64, String)>,
@@ -65,6 +75,12 @@ impl Tally {
 
     pub(super) fn add(&mut self, other: Self) {
         self.requests += other.requests;
+        for (name, counts) in other.scripts {
+            let sum = self.scripts.entry(name).or_default();
+            sum.succeeded += counts.succeeded;
+            sum.failed += counts.failed;
+            sum.unchanged += counts.unchanged;
+        }
         for (location, (count, message)) in other.errors {
             self.errors.entry(location).or_insert((0, message)).0 += count;
         }
@@ -115,7 +131,14 @@ impl Requests for Traffic<'_> {
         let is_success = reply == Reply::Success;
         if let Ok(tally) = &mut *self.state.borrow_mut() {
             tally.requests += 1;
-            if let Reply::Failed { statement, message } = reply {
+            let (name, script) = self.work.source(self.jobs.start + number);
+            let counts = tally.scripts.entry(name.to_owned()).or_default();
+            if is_success {
+                counts.succeeded += 1;
+                let is_unchanged = script.is_some_and(|it| it.is_unchanged(response.body));
+                counts.unchanged += u64::from(is_unchanged);
+            } else if let Reply::Failed { statement, message } = reply {
+                counts.failed += 1;
                 let location = self.work.locate(self.jobs.start + number, statement);
                 tally.errors.entry(location).or_insert((0, message)).0 += 1;
             }
@@ -132,7 +155,7 @@ mod tests {
 
     #[test]
     fn only_failed_statements_count_as_sql_errors() {
-        let script = Script::parse("f", &b"SELECT 1;\nSELECT 2;"[..]).unwrap();
+        let script = Script::parse("f", &b"SELECT 1;\nDELETE FROM t;"[..]).unwrap();
         let work = Work::Scripts(Mix::single(script));
         let traffic = Traffic::new(&work, 5..6);
         assert!(traffic.build(0, &mut Vec::new()) && !traffic.build(1, &mut Vec::new()));
@@ -146,7 +169,13 @@ mod tests {
             let body = body.as_bytes();
             assert_eq!(traffic.examine(0, Response { status, body }), is_success);
         }
-        let tally = traffic.finish().unwrap();
+        let mut tally = Tally::default();
+        tally.add(traffic.finish().unwrap());
+        let counts = &tally.scripts["f"];
+        assert_eq!(
+            (counts.succeeded, counts.failed, counts.unchanged),
+            (1, 2, 1)
+        );
         assert_eq!((tally.requests, tally.failed()), (5, 2));
         assert_eq!(tally.errors["f:2"], (2, "first".to_owned()));
     }

@@ -8,6 +8,7 @@ use crate::modes::workload::mixed;
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use sqlrep_script::ScriptError;
 use std::fs::File;
+use std::path::Path;
 use std::str::FromStr;
 
 /// The argument `FILE[@WEIGHT]`.
@@ -15,6 +16,12 @@ use std::str::FromStr;
 pub struct ScriptFile {
     path: String,
     weight: u32,
+}
+
+impl AsRef<Path> for ScriptFile {
+    fn as_ref(&self) -> &Path {
+        Path::new(&self.path)
+    }
 }
 
 impl FromStr for ScriptFile {
@@ -107,6 +114,26 @@ impl Work {
             }
         }
         Ok(())
+    }
+
+    /// Returns the name of a job's script or standard workload, and the script if there is one.
+    pub(super) fn source(&self, job: u64) -> (&str, Option<&Script>) {
+        match self {
+            Self::Standard(workload) => (workload.name(), None),
+            Self::Scripts(mix) => {
+                let script = mix.choose(job).0;
+                (&script.file, Some(script))
+            }
+        }
+    }
+
+    /// Calls [`Script::exempt`] for each script.
+    pub(super) fn exempt(&mut self, redirected: &[String]) {
+        if let Self::Scripts(mix) = self {
+            for (script, _) in &mut mix.0 {
+                script.exempt(redirected);
+            }
+        }
     }
 
     /// Returns the origin of a job's statement, for an error message.

@@ -271,7 +271,8 @@ impl Nodes {
         self.relays.as_ref()
     }
 
-    fn alive(&mut self, node: usize) -> Result<(), BenchError> {
+    /// Fails if a node has exited unexpectedly.
+    pub(crate) fn alive(&mut self, node: usize) -> Result<(), BenchError> {
         let Some(process) = &mut self.nodes[node].running else {
             return Ok(());
         };

@@ -10,7 +10,7 @@ use super::verdict::{RULE, Verdict};
 use super::{Comparison, Deployment, MODES, SubjectResult};
 use crate::http::REPLICATED;
 use crate::plain;
-use crate::report::{Row, short};
+use crate::report::{Row, format_rounds, short};
 use std::fmt::Write;
 
 const STYLE: &str = include_str!("page.css");
@@ -168,8 +168,8 @@ fn card(out: &mut String, one: &Comparison) {
 fn note(one: &Comparison) -> String {
     let mut note = match (one.rounds, one.left_out.len()) {
         (0, _) => "No results: every round was unstable.".to_owned(),
-        (rounds, 0) => format!("{rounds} rounds."),
-        (rounds, out) => format!("{rounds} rounds, {out} discarded as unstable."),
+        (rounds, 0) => format!("{}.", format_rounds(rounds)),
+        (rounds, out) => format!("{}, {out} discarded as unstable.", format_rounds(rounds)),
     };
     for line in one.lines.iter().take_while(|line| !is_mode(line)) {
         if let Some(rate) = line.figure(name::RATE) {

@@ -17,7 +17,8 @@ pub(crate) struct Bench {
 
     /// Directory on the disk to be measured. The benchmarks large and sizes need free space for
     /// about twelve times the database, and growth about 2 kB per row. Default: the current
-    /// directory
+    /// directory, or the system's temporary directory if the --database of compare is in the
+    /// current directory
     #[arg(long, global = true)]
     pub(crate) dir: Option<PathBuf>,
 

@@ -12,6 +12,7 @@ use sqlrep_env::Env;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns the default of `--dir`, which avoids the directory of the user's database.
 pub(super) fn choose_directory(arguments: &CompareArguments) -> PathBuf {
@@ -63,15 +64,35 @@ pub(super) fn run(
     if outcomes.is_empty() {
         return result;
     }
+    let early_end = result.as_ref().err().map(Failure::to_string);
+    let early_end = early_end.as_deref();
     match &mut printer.json {
         Some(all) => all.extend(outcomes.iter().map(|one| one.json(is_optimized()))),
-        None => printer.printed = terminal::out(&summarize(&outcomes)),
+        None => printer.printed = terminal::out(&summarize(&outcomes, early_end)),
     }
     let written = arguments.html.file.clone().map_or(Ok(()), |file| {
-        std::fs::write(&file, page(&bench, &outcomes, &describe_host()))
+        std::fs::write(&file, page(&bench, &outcomes, &describe_host(), early_end))
             .map_err(|source| Failure::Report { file, source })
     });
     result.and(written)
+}
+
+/// Returns whether the process runs under `nohup`, whose effect a signal handler would undo.
+fn is_hangup_ignored() -> bool {
+    let ignored = std::fs::read_to_string("/proc/self/status")
+        .ok()
+        .and_then(|status| {
+            let mask = status
+                .lines()
+                .find_map(|line| line.strip_prefix("SigIgn:"))?;
+            u128::from_str_radix(mask.trim(), 16).ok()
+        });
+    match ignored {
+        // SIGHUP is the first signal.
+        Some(mask) => mask & 1 == 1,
+        // Only Linux shows the mask, but `nohup` never leaves the output on a terminal.
+        None => !io::stdout().is_terminal(),
+    }
 }
 
 fn run_until_signal(bench: &CompareBench, on_event: &mut dyn FnMut(Event)) -> Result<(), Failure> {
@@ -79,10 +100,13 @@ fn run_until_signal(bench: &CompareBench, on_event: &mut dyn FnMut(Event)) -> Re
     let runtime = builder.enable_all().build().map_err(BenchError::Runtime)?;
     runtime.block_on(async {
         let mut signals = Signals::listen().map_err(BenchError::Runtime)?;
+        let hangups = (!is_hangup_ignored()).then(|| signal(SignalKind::hangup()));
+        let hangups = hangups.transpose().map_err(BenchError::Runtime)?;
         tokio::select! {
             // Ctrl-C also reaches the nodes, whose exit must not be reported as an error.
             biased;
             () = signals.stop() => Err(Failure::Interrupted),
+            Some(()) = async { hangups?.recv().await } => Err(Failure::Interrupted),
             result = compare(bench, on_event) => Ok(result?),
         }
     })

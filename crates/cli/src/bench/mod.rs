@@ -7,6 +7,7 @@
 
 mod arguments;
 mod compare;
+mod output;
 
 pub(crate) use arguments::Bench;
 
@@ -57,6 +58,8 @@ enum Failure {
     Compare(#[from] CompareError),
     #[error("failed to write the report {}: {source}", file.display())]
     Report { file: PathBuf, source: io::Error },
+    #[error("--html {} would overwrite {what}; choose another file", file.display())]
+    Overwrite { file: PathBuf, what: String },
     #[error("interrupted")]
     Interrupted,
 }
@@ -67,6 +70,14 @@ fn is_optimized() -> bool {
 
 /// Runs a benchmark and prints its reports.
 pub(crate) fn run(bench: &Bench) -> Exit {
+    match output::check(&bench.benchmark) {
+        Ok(()) => {}
+        Err(error @ Failure::Overwrite { .. }) => {
+            terminal::error(error);
+            return Exit::Usage;
+        }
+        Err(error) => return report_error(error),
+    }
     let parent = match (&bench.dir, &bench.benchmark) {
         (Some(dir), _) => dir.clone(),
         (None, Benchmark::Compare(arguments)) => compare::choose_directory(arguments),
