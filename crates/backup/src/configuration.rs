@@ -20,6 +20,10 @@ const SCHEMA: &str = "\
 CREATE TABLE settings (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE users (name TEXT PRIMARY KEY, record BLOB NOT NULL) WITHOUT ROWID;";
 
+/// The settings that were added after release 0.1.5, with the value that selects its behavior. That
+/// release can't restore a setting that it doesn't know, so a backup omits these values.
+const IMPLIED: [(&str, &str); 1] = [("driver_drop_keeps_rows", "false")];
+
 /// What a cluster replicates besides its databases.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Configuration {
@@ -30,6 +34,24 @@ pub struct Configuration {
 }
 
 impl Configuration {
+    /// Removes the values that a backup doesn't store.
+    #[must_use]
+    pub fn without_implied_settings(mut self) -> Self {
+        self.settings
+            .retain(|name, value| !IMPLIED.contains(&(name.as_str(), value.as_str())));
+        self
+    }
+
+    /// Adds the values that a backup doesn't store.
+    #[must_use]
+    pub fn with_implied_settings(mut self) -> Self {
+        for (name, value) in IMPLIED {
+            let setting = self.settings.entry(name.to_owned());
+            setting.or_insert_with(|| value.to_owned());
+        }
+        self
+    }
+
     fn encode(&self) -> rusqlite::Result<Arc<[u8]>> {
         let mut sqlite = Connection::open_in_memory()?;
         sqlite.execute_batch(&format!(

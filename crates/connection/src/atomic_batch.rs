@@ -146,7 +146,7 @@ impl Connection<'_> {
         }
         let mut outgoing = Outgoing::new(self.leading_pragmas(!batch.kinds.iter().all(is_pragma)));
         for (kind, statement) in batch.kinds.iter().zip(plain.statements) {
-            outgoing.add(kind, statement);
+            outgoing.add(&self.state, kind, statement);
         }
         let response = self
             .write_counted(atomic(outgoing.take_statements()))

@@ -92,6 +92,13 @@ pub(crate) fn changes_schema(sql: &str) -> bool {
         .any(|verb| is(first, verb))
 }
 
+/// Returns whether `sql` is a DROP TABLE statement.
+pub(crate) fn drops_table(sql: &str) -> bool {
+    let mut words = tokens(sql).filter(|token| *token != ";");
+    let mut is_next = |word| words.next().is_some_and(|token| is(token, word));
+    is_next("DROP") && is_next("TABLE")
+}
+
 /// Returns whether a pragma that is given a value writes to the database.
 pub(crate) fn is_stored_pragma(sql: &str) -> bool {
     let name = unquote(Pragma::parse(&mut classify(sql).1).name);

@@ -172,7 +172,7 @@ impl Connection<'_> {
             _ => self.leading_pragmas(!matches!(kind, Kind::Pragma { .. })),
         });
         for statement in plain.statements {
-            outgoing.add(kind, statement);
+            outgoing.add(&self.state, kind, statement);
         }
         let request = request(outgoing.take_statements());
         let response = match kind {

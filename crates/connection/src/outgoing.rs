@@ -2,10 +2,10 @@
 //! request contains the client's statements and auxiliary ones, whose outcomes the client never
 //! sees.
 
-use crate::ConnectionError;
-use crate::classify::{Change, Kind};
+use crate::classify::{Change, Kind, drops_table};
 use crate::output::Output;
 use crate::pragmas::Setting;
+use crate::{ConnectionError, State};
 use sqlrep_sql::{Outcome, Request, Rows, Shape, Statement, Value};
 
 /// Query that is appended to an INSERT with RETURNING, because a result with rows has no rowid
@@ -39,11 +39,14 @@ impl Outgoing {
     }
 
     /// Adds one of the client's statements.
-    pub(crate) fn add(&mut self, kind: &Kind, statement: Statement) {
+    pub(crate) fn add(&mut self, state: &State, kind: &Kind, statement: Statement) {
         self.statements.push(match kind {
             // Outside a transaction, the connection executes this pragma itself.
             Kind::Setting(Setting::ForeignKeys(Some(on))) => {
                 Statement::foreign_keys_in_transaction(*on)
+            }
+            Kind::Other if state.drop_keeps_rows && drops_table(&statement.sql) => {
+                statement.with_unenforced_drop()
             }
             _ => statement,
         });

@@ -160,7 +160,7 @@ impl Connection<'_> {
                 // In a transaction, the pragma doesn't change the connection's value. The session
                 // must still see it, to protect the rows of a migration that relies on it.
                 match &mut state.transaction {
-                    None => state.foreign_keys = Some(on),
+                    None => (state.foreign_keys, state.drop_keeps_rows) = (Some(on), false),
                     Some(open) if open.read_only => {}
                     Some(open) if open.session.is_none() => open.foreign_keys = Some(on),
                     Some(_) => return None,

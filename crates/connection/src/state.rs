@@ -32,6 +32,9 @@ pub struct State {
     pub(crate) saved_at: Option<(ClusterId, LogIndex)>,
     /// The value of `PRAGMA foreign_keys`, or `None` to follow the cluster's setting.
     pub(crate) foreign_keys: Option<bool>,
+    /// Whether DROP TABLE runs without enforcement. It ends when the client sets `foreign_keys`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) drop_keeps_rows: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pragmas: Pragmas,
     #[serde(skip_serializing_if = "is_default")]
@@ -97,6 +100,15 @@ impl State {
     #[must_use]
     pub const fn with_foreign_keys(mut self, on: bool) -> Self {
         self.foreign_keys = Some(on);
+        self
+    }
+
+    /// Sets whether DROP TABLE keeps the rows that refer to its table, until the client itself
+    /// turns foreign keys on.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_drop_keeps_rows(mut self, keeps: bool) -> Self {
+        self.drop_keeps_rows = keeps;
         self
     }
 

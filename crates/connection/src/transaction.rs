@@ -161,7 +161,7 @@ impl Connection<'_> {
         statement: Statement,
     ) -> Result<Output, ConnectionError> {
         let mut outgoing = Outgoing::new(leading);
-        outgoing.add(kind, statement);
+        outgoing.add(&self.state, kind, statement);
         let mut request = request(outgoing.take_statements());
         // A session recognizes a request that consists only of settings, and holds it back.
         if !matches!(kind, Kind::Setting(_)) {

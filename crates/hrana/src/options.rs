@@ -45,9 +45,14 @@ impl RequestOptions {
 impl Hrana {
     /// Returns the state of a new stream. As in libSQL, foreign keys are enabled by default.
     pub(crate) fn new_state(&self, id: (u64, u64), options: &RequestOptions) -> State {
-        match self.connector.defaults().foreign_keys && !options.sqlite_defaults {
-            true => State::new(id).with_foreign_keys(true),
-            false => State::new(id),
+        if options.sqlite_defaults {
+            return State::new(id);
+        }
+        let defaults = self.connector.defaults();
+        let state = State::new(id).with_drop_keeps_rows(defaults.drop_keeps_rows);
+        match defaults.foreign_keys {
+            true => state.with_foreign_keys(true),
+            false => state,
         }
     }
 }

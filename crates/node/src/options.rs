@@ -212,7 +212,8 @@ pub struct NodeOptions {
     pub has_initial_data: bool,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
     /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys`,
-    /// `pipelined_transactions` or `change_feed` changes the setting for the whole cluster.
+    /// `driver_drop_keeps_rows`, `pipelined_transactions` or `change_feed` changes the setting for
+    /// the whole cluster.
     pub cluster_settings: BTreeMap<String, String>,
     /// The heartbeat and election timeouts.
     pub profile: Profile,
@@ -279,7 +280,8 @@ pub struct NodeOptions {
     /// the newest version. While any member is limited to an older version, the whole cluster uses
     /// that version, so its members can be downgraded to a release that supports it. Below version
     /// 6, `writers_wait`, `driver_foreign_keys` and `pipelined_transactions` must be off, and are
-    /// off by default. Below version 7, `change_feed` must be off.
+    /// off by default. Below version 7, `change_feed` must be off. Below version 9,
+    /// `driver_drop_keeps_rows` must be off, and is off by default.
     pub rules_max: Rules,
     /// Size in bytes of a log segment file. Defaults to 64 MiB.
     pub log_segment_bytes: u64,

@@ -44,6 +44,10 @@ pub struct ConnectionDefaults {
     pub writers_wait: bool,
     /// Whether a Hrana connection enforces foreign keys unless its client disables them.
     pub foreign_keys: bool,
+    /// Whether DROP TABLE on a Hrana connection runs without foreign key enforcement, unless its
+    /// client has turned foreign keys on.
+    #[doc(hidden)]
+    pub drop_keeps_rows: bool,
 }
 
 impl ConnectionDefaults {
@@ -53,6 +57,7 @@ impl ConnectionDefaults {
         Self {
             writers_wait,
             foreign_keys,
+            drop_keeps_rows: false,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Requests, statements and parameters.
 
-use crate::control::{codec, text_bytes};
+use crate::control::{codec, text_bytes, unenforced_drop};
 use crate::{Replay, Rules, SqlSettings, Value, outline};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -33,6 +33,7 @@ impl Statement {
     #[must_use]
     pub fn new(sql: impl Into<String>, mut parameters: Vec<Parameter>) -> Self {
         text_bytes::escape(&mut parameters);
+        unenforced_drop::escape(&mut parameters);
         let sql = codec::escape(sql.into());
         Self { sql, parameters }
     }
@@ -131,6 +132,10 @@ impl Request {
     /// Returns the oldest version of the rules that executes this request correctly.
     #[must_use]
     pub fn oldest_rules(&self, settings: &SqlSettings) -> Rules {
+        let is_marked = |one: &Statement| unenforced_drop::is_marked(&one.parameters);
+        if self.statements.iter().any(is_marked) {
+            return Rules::V9;
+        }
         let enforces = settings.foreign_keys;
         // A replay is not checked as a whole, so earlier rules would let it lose rows.
         if self.replay.is_some() && outline::disables_foreign_keys_late(&self.statements, enforces)

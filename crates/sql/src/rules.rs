@@ -41,8 +41,11 @@ pub enum Rules {
     /// An index is verified before it is rebuilt. A statement can request the bytes of its TEXT.
     /// `OR FAIL` reports a deferred constraint that rolls its changes back.
     /// Once all members support this version, an idempotency key ignores its request's time limit.
-    #[default]
     V8,
+    /// A DROP TABLE can be marked to run without foreign key enforcement. The rows that refer to a
+    /// dropped table are checked for a warning in the log.
+    #[default]
+    V9,
 }
 
 impl Rules {
@@ -58,6 +61,7 @@ impl Rules {
             Self::V6 => 6,
             Self::V7 => 7,
             Self::V8 => 8,
+            Self::V9 => 9,
         }
     }
 
@@ -73,6 +77,7 @@ impl Rules {
             6 => Some(Self::V6),
             7 => Some(Self::V7),
             8 => Some(Self::V8),
+            9 => Some(Self::V9),
             _ => None,
         }
     }

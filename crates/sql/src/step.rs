@@ -2,6 +2,7 @@
 
 use crate::classify_error::{Halt, reject};
 use crate::control::text_bytes::{self, Encoder};
+use crate::control::unenforced_drop;
 use crate::result_memory::ResultReservation;
 use crate::{Parameter, Rows, Value};
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -30,6 +31,10 @@ impl<'a> Arguments<'a> {
 
     pub(crate) fn requests_text_bytes(&self) -> bool {
         text_bytes::is_requested(self.all)
+    }
+
+    pub(crate) fn requests_unenforced_drop(&self) -> bool {
+        unenforced_drop::is_marked(self.all)
     }
 
     fn next_positional(&mut self) -> Option<&'a Value> {

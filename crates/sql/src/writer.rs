@@ -16,6 +16,7 @@
 mod counters;
 mod determinism;
 mod draft;
+mod drop_warnings;
 mod effect;
 mod extensions;
 mod foreign_keys;
@@ -51,6 +52,7 @@ use crate::{
     Outcome, Reply, Request, Rules, SqlError, SqlFailure, SqlSettings, Statement, Written,
 };
 use counters::CounterSource;
+use drop_warnings::DropWarnings;
 use effect::Effect;
 use foreign_keys::ForeignKeys;
 use open::OpenParameters;
@@ -134,6 +136,7 @@ struct WriterState {
     /// The open savepoints of the current request.
     savepoints: Savepoints,
     keys: ForeignKeys,
+    drops: DropWarnings,
     /// Whether several requests are running in one shared transaction.
     shares: bool,
     /// Caches the properties of the schema that prevent sharing. Reset to `None` when the schema
@@ -367,8 +370,13 @@ impl WriterState {
     }
 
     fn commit(&self, connection: &Connection) -> Result<(), Halt> {
+        let broken = self.broken_references(connection)?;
         self.run_internal(connection, "COMMIT")
-            .map_err(|error| self.classify(connection, error))
+            .map_err(|error| self.classify(connection, error))?;
+        for reference in broken {
+            reference.warn();
+        }
+        Ok(())
     }
 
     /// Runs an SQL text, which may contain several statements, and returns the outcome of the last

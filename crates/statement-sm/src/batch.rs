@@ -249,6 +249,8 @@ mod tests {
         assert_eq!(batch.encode()[..], [&[7], &expected[1..]].concat());
         batch.rules = Rules::V8;
         assert_eq!(batch.encode()[..], [&[8], &expected[1..]].concat());
+        batch.rules = Rules::V9;
+        assert_eq!(batch.encode()[..], [&[9], &expected[1..]].concat());
     }
 
     proptest! {

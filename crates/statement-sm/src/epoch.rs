@@ -102,10 +102,12 @@ impl StatementEpoch {
         let what = if known.is_none() && self.rules == Rules::V1 && may_crash_first_release(request)
         {
             "EXPLAIN can't be part of a transaction"
-        } else if self.rules < request.oldest_rules(&self.settings) {
-            "a request can't change foreign key enforcement or contain BEGIN and COMMIT"
         } else {
-            return Ok(());
+            match request.oldest_rules(&self.settings) {
+                oldest if oldest <= self.rules => return Ok(()),
+                Rules::V9 => "DROP TABLE can't keep the rows that refer to the table",
+                _ => "a request can't change foreign key enforcement or contain BEGIN and COMMIT",
+            }
         };
         let what = format!("{what} until all nodes run this release");
         Err(WriteError::Unsupported { what })

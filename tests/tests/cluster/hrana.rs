@@ -1,6 +1,8 @@
 //! libSQL's Hrana protocol against real nodes: streams that move between nodes, transaction
 //! isolation, and failover. `cargo xtask drivers` tests the real drivers.
 
+mod drops;
+
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::mode::test_protocol;

@@ -104,6 +104,7 @@ impl BackupManager {
                 .map(|(name, record)| (name.clone(), record.clone()))
                 .collect(),
         }
+        .without_implied_settings()
     }
 
     /// Returns `None` if the newest file is missing or damaged.

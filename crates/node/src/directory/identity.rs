@@ -217,7 +217,7 @@ mod tests {
         };
         let text = identity.encode();
         let end = concat!(
-            r#","writers_wait":true,"driver_foreign_keys":true}"#,
+            r#","writers_wait":true,"driver_foreign_keys":true,"driver_drop_keeps_rows":true}"#,
             "\nswitches {\"foreign_keys\":\"false\"}\nchecksum "
         );
         assert!(text.contains(end), "{text}");

@@ -204,7 +204,10 @@ mod tests {
             releases.map(|release| check_release(release, settings).is_err())
         };
         assert_eq!(rejected(&StoredSettings::default()), [false; 3]);
-        let mut settings = StoredSettings::for_new_cluster(Rules::default());
+        let newest = StoredSettings::for_new_cluster(Rules::default());
+        let why = check_release("v0.1.5+rules.8", &newest).unwrap_err();
+        assert!(why.contains("driver_drop_keeps_rows"), "{why}");
+        let mut settings = StoredSettings::for_new_cluster(Rules::V8);
         assert_eq!(rejected(&settings), [true, false, false]);
         settings.change_feed = true;
         assert_eq!(rejected(&settings), [true, true, false]);

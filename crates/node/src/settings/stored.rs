@@ -20,6 +20,7 @@ const WRITE_MEMORY: &str = "write_memory_bytes_max";
 const FOREIGN_KEYS: &str = "foreign_keys";
 const WRITERS_WAIT: &str = "writers_wait";
 const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
+const DROP_KEEPS_ROWS: &str = "driver_drop_keeps_rows";
 const PIPELINED: &str = "pipelined_transactions";
 const CHANGE_FEED: &str = "change_feed";
 const VOTERS: &str = "voters";
@@ -36,7 +37,7 @@ pub(crate) const TENANT_RULES: Rules = Rules::V8;
 pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 7] = [
+pub(crate) const SWITCHES: [&str; 8] = [
     FOREIGN_KEYS,
     WRITERS_WAIT,
     DRIVER_FOREIGN_KEYS,
@@ -44,6 +45,7 @@ pub(crate) const SWITCHES: [&str; 7] = [
     CHANGE_FEED,
     VOTERS,
     DATABASES,
+    DROP_KEEPS_ROWS,
 ];
 
 /// Returns the rules that every member must support before `name`, which is one of the
@@ -53,6 +55,7 @@ pub(crate) fn switch_rules(name: &str) -> Rules {
         CHANGE_FEED => Rules::V7,
         VOTERS => Rules::V8,
         DATABASES => TENANT_RULES,
+        DROP_KEEPS_ROWS => Rules::V9,
         _ => Rules::V6,
     }
 }
@@ -77,6 +80,9 @@ pub(crate) struct StoredSettings {
     /// Whether Hrana connections enforce foreign keys by default, even if `foreign_keys` is off.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) driver_foreign_keys: bool,
+    /// Whether DROP TABLE on a Hrana connection runs without foreign key enforcement by default.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) driver_drop_keeps_rows: bool,
     /// Whether a transaction releases the writer as soon as its commit is proposed.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) pipelined_transactions: bool,
@@ -167,6 +173,7 @@ impl StoredSettings {
         Self {
             writers_wait: rules >= switch_rules(WRITERS_WAIT),
             driver_foreign_keys: rules >= switch_rules(DRIVER_FOREIGN_KEYS),
+            driver_drop_keeps_rows: rules >= switch_rules(DROP_KEEPS_ROWS),
             ..Self::default()
         }
     }
@@ -174,7 +181,9 @@ impl StoredSettings {
     /// Returns the initial behavior of a driver's connection.
     pub(crate) fn connection_defaults(&self) -> ConnectionDefaults {
         let foreign_keys = self.driver_foreign_keys || self.sql.foreign_keys;
-        ConnectionDefaults::new(self.writers_wait, foreign_keys)
+        let mut defaults = ConnectionDefaults::new(self.writers_wait, foreign_keys);
+        defaults.drop_keeps_rows = self.driver_drop_keeps_rows;
+        defaults
     }
 
     /// Returns the name of a setting that is on, and that a release with `rules` would ignore.
@@ -189,7 +198,7 @@ impl StoredSettings {
         switches.any(|(name, on)| on && switch_rules(name) >= rules)
     }
 
-    fn added_switches(&self) -> [(&'static str, bool); 6] {
+    fn added_switches(&self) -> [(&'static str, bool); 7] {
         [
             (WRITERS_WAIT, self.writers_wait),
             (DRIVER_FOREIGN_KEYS, self.driver_foreign_keys),
@@ -197,6 +206,7 @@ impl StoredSettings {
             (CHANGE_FEED, self.change_feed),
             (VOTERS, self.voters > 0),
             (DATABASES, self.databases),
+            (DROP_KEEPS_ROWS, self.driver_drop_keeps_rows),
         ]
     }
 
@@ -224,6 +234,7 @@ impl StoredSettings {
         };
         let writers_wait = switch(WRITERS_WAIT, self.writers_wait)?;
         let driver_foreign_keys = switch(DRIVER_FOREIGN_KEYS, self.driver_foreign_keys)?;
+        let driver_drop_keeps_rows = switch(DROP_KEEPS_ROWS, self.driver_drop_keeps_rows)?;
         let pipelined_transactions = switch(PIPELINED, self.pipelined_transactions)?;
         let change_feed = switch(CHANGE_FEED, self.change_feed)?;
         let databases = switch(DATABASES, self.databases)?;
@@ -243,6 +254,7 @@ impl StoredSettings {
             write_memory_bytes_max,
             writers_wait,
             driver_foreign_keys,
+            driver_drop_keeps_rows,
             pipelined_transactions,
             change_feed,
             databases,
@@ -362,6 +374,9 @@ mod tests {
         assert_eq!(StoredSettings::for_new_cluster(Rules::V5), upgraded);
         let new = StoredSettings::for_new_cluster(Rules::default());
         assert_eq!(defaults(&new), (true, true));
+        let previous = StoredSettings::for_new_cluster(Rules::V8);
+        let keeps = [&new, &previous].map(|one| one.connection_defaults().drop_keeps_rows);
+        assert_eq!(keeps, [true, false]);
         assert!(!new.pipelined_transactions && !new.change_feed && !new.sql.foreign_keys);
         let enforced = upgraded.with(&[(FOREIGN_KEYS.to_owned(), "true".to_owned())].into());
         assert_eq!(defaults(&enforced.unwrap()), (false, true));

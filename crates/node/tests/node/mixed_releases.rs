@@ -13,6 +13,11 @@ const LIMIT: Duration = Duration::from_secs(30);
 async fn start(directory: &Path, rules: Rules, join: Option<&Node>) -> Node {
     let node = Node::builder(directory)
         .mode(Mode::Page)
+        // As in a cluster that an earlier release has formed.
+        .with(|options| {
+            options.cluster_settings =
+                [("driver_drop_keeps_rows".to_owned(), "false".to_owned())].into();
+        })
         .join(join.map(Node::raft_address))
         .with(small_segments)
         .with(|options| options.rules_max = rules);

@@ -10,8 +10,9 @@ mod function_write;
 pub(crate) mod steps;
 pub(crate) mod text_bytes;
 pub(crate) mod timeout;
+pub(crate) mod unenforced_drop;
 
-use crate::{Outcome, Reply, Request, Statement};
+use crate::{Outcome, Parameter, Reply, Request, Statement};
 
 /// Flag that is set in the code of the last error if every outcome is an error but the request
 /// still changed the database. SQLite's extended result codes use only the low 16 bits.
@@ -31,6 +32,15 @@ impl Statement {
 pub(crate) fn ignored_foreign_keys(sql: &str) -> Option<bool> {
     let matches = |on: &bool| codec::IGNORED_FOREIGN_KEYS[usize::from(*on)].internal == sql;
     [false, true].into_iter().find(matches)
+}
+
+/// Renames the last parameter if it has the name `from`.
+fn rename_last(parameters: &mut [Parameter], from: &str, to: &str) {
+    if let Some(Parameter::Named(name, _)) = parameters.last_mut()
+        && name == from
+    {
+        to.clone_into(name);
+    }
 }
 
 impl Request {

@@ -24,11 +24,7 @@ pub(crate) fn is_requested(parameters: &[Parameter]) -> bool {
 
 /// Keeps a client's parameters from being read as the request.
 pub(crate) fn escape(parameters: &mut [Parameter]) {
-    if let Some(Parameter::Named(name, _)) = parameters.last_mut()
-        && name == NAME
-    {
-        ESCAPED_NAME.clone_into(name);
-    }
+    super::rename_last(parameters, NAME, ESCAPED_NAME);
 }
 
 impl Statement {

@@ -94,6 +94,7 @@ impl Draft {
     }
 
     fn of(mut writer: Writer) -> Result<Self, SqlFailure> {
+        writer.state.drops.is_disabled = true;
         let stop = Stop::default();
         let transaction = OpenTransaction::begin(&mut writer, stop.clone())?;
         let request = Request {

@@ -45,6 +45,11 @@ impl ForeignKeys {
         }
     }
 
+    /// Whether the running request or session enforces foreign keys.
+    pub(super) const fn is_enforced(self) -> bool {
+        self.enforced
+    }
+
     /// Whether SQLite's setting must change before the next statement is compiled.
     pub(super) const fn is_pending(self) -> bool {
         self.enforced != self.configured
@@ -186,6 +191,7 @@ impl WriterState {
     pub(super) fn restore(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
         (self.keys.used, self.keys.ignored) = (false, IgnoredPragmas::default());
         self.keys.enforced = self.settings.foreign_keys;
+        self.drops.clear();
         if self.keys.deferred {
             let reset = self.defer(connection, false);
             reset.map_err(|error| self.local_failure(connection, error))?;

@@ -1,5 +1,5 @@
 //! Protects rows after a `PRAGMA foreign_keys=OFF` that has no effect because it is inside a
-//! transaction, starting with [`Rules::V6`](crate::Rules::V6).
+//! transaction, starting with [`Rules::V6`].
 //!
 //! Migration tools send the pragma in that position and then rebuild a table. SQLite ignores the
 //! pragma, and DROP TABLE deletes the rows that refer to the table. The server ignores the pragma
@@ -9,11 +9,15 @@
 //!   has been renamed.
 //! - A statement that would lose rows through a foreign key action is rejected. That includes DROP
 //!   TABLE, unless the pragma preceded all other statements of the transaction.
+//!
+//! Other tools send the pragma on another connection, or not at all. Their connection marks the
+//! DROP TABLE instead (`control::unenforced_drop`), which then always runs without enforcement.
 
 use super::counters::CounterSource;
+use super::drop_warnings::Reference;
 use super::{StatementCall, WriterState};
 use crate::classify_error::{Halt, reject};
-use crate::{Outcome, outline};
+use crate::{Outcome, Rules, outline};
 use rusqlite::ffi;
 
 /// This text is frozen (see [`crate::client_message`]).
@@ -48,21 +52,30 @@ impl IgnoredPragmas {
 }
 
 impl WriterState {
-    /// Rejects a DROP TABLE that would lose rows, and suspends enforcement for any other.
-    pub(super) fn prepare_drop(&mut self, call: &StatementCall<'_, '_>) -> Result<(), Halt> {
-        let dropped = call.facts.dropped_table.as_deref();
-        let Some((table, late)) = dropped.zip(self.keys.ignored.late) else {
-            return Ok(());
+    /// Suspends enforcement for a DROP TABLE that is marked or follows an ignored pragma, or
+    /// rejects it if it would lose rows. Returns the references that the statement affects.
+    pub(super) fn prepare_drop(
+        &mut self,
+        call: &StatementCall<'_, '_>,
+    ) -> Result<Vec<Reference>, Halt> {
+        let Some(table) = call.facts.dropped_table.as_deref() else {
+            return Ok(Vec::new());
         };
-        let connection = call.connection;
-        if late
+        let (connection, late) = (call.connection, self.keys.ignored.late);
+        let is_marked = self.rules >= Rules::V9 && call.arguments.requests_unenforced_drop();
+        if !is_marked
+            && late == Some(true)
             && drop_loses_rows(connection.sqlite(), table)
                 .map_err(|error| self.classify(connection, error))?
         {
             return Err(reject(ffi::SQLITE_AUTH, LOSES_ROWS));
         }
-        // SQLite recompiles the statement with the new setting when it runs.
-        Ok(self.configure_enforcement(connection, false)?)
+        let suspends = is_marked || late.is_some();
+        if suspends {
+            // SQLite recompiles the statement with the new setting when it runs.
+            self.configure_enforcement(connection, false)?;
+        }
+        Ok(self.affected_references(connection, table, !suspends)?)
     }
 
     /// Rejects a statement that has changed rows through an ON DELETE action. `total` is the value

@@ -236,6 +236,7 @@ impl WriterState {
             memory_bytes_max: u64::MAX,
             savepoints: Savepoints::default(),
             keys: ForeignKeys::enforced(settings.foreign_keys),
+            drops: super::DropWarnings::default(),
             shares: false,
             obstacles: None,
             temporary: false,

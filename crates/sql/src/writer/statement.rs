@@ -47,11 +47,12 @@ impl WriterState {
         self.within_memory(connection, |_| call.arguments.bind(statement))?;
         self.temporary |= call.facts.temporary;
         self.guard.enter_internal();
-        self.prepare_drop(call)?;
+        let affected = self.prepare_drop(call)?;
         let is_within = self.shares || call.request.transaction;
         let own_transaction = !is_within && !is_vacuum(statement, call.facts);
         if own_transaction {
             self.check_request(connection)?;
+            self.drops.clear();
             self.run_internal(connection, "BEGIN IMMEDIATE")
                 .map_err(|error| self.local_failure(connection, error))?;
         }
@@ -67,6 +68,7 @@ impl WriterState {
                 self.check_nested(call, function_wrote)
                     .inspect_err(|_| self.flags.rejected_by_server = true)?;
             }
+            self.drops.add(affected);
             Ok(result)
         });
         let changes = self.counted_changes(call, total);

@@ -26,5 +26,6 @@ mod shared;
 mod statistics;
 mod text_bytes;
 mod timeout;
+mod unenforced_drop;
 mod vectors;
 mod views;

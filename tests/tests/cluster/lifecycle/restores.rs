@@ -25,6 +25,7 @@ fn has_settings(machine: &Machine, expected: &[&str]) {
 fn a_restore_has_the_configuration_unless_a_flag_says_otherwise() {
     let mut old = Machine::first(&["--page-size=8192", "--databases"]);
     succeeds(old.run(&["settings", "foreign_keys=true", "change_feed=true"]));
+    succeeds(old.run(&["settings", "driver_drop_keeps_rows=false"]));
     let password = succeeds(old.run(&["users", "add", "app"]));
     assert!(old.node.stop().success());
 
@@ -34,6 +35,7 @@ fn a_restore_has_the_configuration_unless_a_flag_says_otherwise() {
         &[
             "foreign_keys=true",
             "change_feed=false",
+            "driver_drop_keeps_rows=false",
             "page_bytes=8192",
             "databases=true",
         ],

@@ -262,14 +262,21 @@ fn founding_members_can_be_restarted_with_matching_settings() {
         world.rules_max = Rules::V5;
         let second = world.start_one(1).await.unwrap();
         let error = first.entered().await.unwrap_err().to_string();
-        assert!(error.contains("driver_foreign_keys of the node"), "{error}");
+        assert!(
+            error.contains("driver_drop_keeps_rows of the node"),
+            "{error}"
+        );
         for node in [first, second] {
             Box::pin(node.stop()).await;
         }
         world.disks[1] = SimulatedDisk::new(1);
         let second = world.start_one(1).await.unwrap();
         world.rules_max = Rules::default();
-        world.cluster_settings = values(&[("driver_foreign_keys", false), ("writers_wait", false)]);
+        world.cluster_settings = values(&[
+            ("driver_drop_keeps_rows", false),
+            ("driver_foreign_keys", false),
+            ("writers_wait", false),
+        ]);
         let nodes = [world.start_one(0).await.unwrap(), second];
         assert_everywhere(&nodes, "writers_wait", false).await;
     });
