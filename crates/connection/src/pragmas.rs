@@ -155,12 +155,12 @@ impl Connection<'_> {
                 let is_running = open.is_some_and(|open| !open.fresh && !open.read_only);
                 return (!is_running).then(Output::default);
             }
-            Setting::ForeignKeys(None) => state.foreign_keys?.into(),
+            Setting::ForeignKeys(None) => state.read_foreign_keys()?.into(),
             Setting::ForeignKeys(Some(on)) => {
                 // In a transaction, the pragma doesn't change the connection's value. The session
                 // must still see it, to protect the rows of a migration that relies on it.
                 match &mut state.transaction {
-                    None => (state.foreign_keys, state.drop_keeps_rows) = (Some(on), false),
+                    None => state.set_foreign_keys(on),
                     Some(open) if open.read_only => {}
                     Some(open) if open.session.is_none() => open.foreign_keys = Some(on),
                     Some(_) => return None,

@@ -13,6 +13,7 @@ use sqlrep_service::SessionId;
 /// their clients. Field names must not change, and the format must be self-describing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "a serialized format")]
 pub struct State {
     /// The connection's id, from which idempotency keys are derived.
     pub(crate) name: (u64, u64),
@@ -32,9 +33,12 @@ pub struct State {
     pub(crate) saved_at: Option<(ClusterId, LogIndex)>,
     /// The value of `PRAGMA foreign_keys`, or `None` to follow the cluster's setting.
     pub(crate) foreign_keys: Option<bool>,
-    /// Whether DROP TABLE runs without enforcement. It ends when the client sets `foreign_keys`.
+    /// Whether DROP TABLE runs without enforcement. It ends when the client turns foreign keys on.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) drop_keeps_rows: bool,
+    /// Whether the client has read that foreign keys are on while `drop_keeps_rows` was set.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) saw_default_keys: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pragmas: Pragmas,
     #[serde(skip_serializing_if = "is_default")]
@@ -122,6 +126,21 @@ impl State {
             || self.pragmas.defer_foreign_keys
             || self.temp_tables_lost
             || !self.temp_tables.is_empty())
+    }
+
+    /// Returns the value of `PRAGMA foreign_keys` for the client.
+    pub(crate) fn read_foreign_keys(&mut self) -> Option<bool> {
+        self.saw_default_keys |= self.drop_keeps_rows && self.foreign_keys == Some(true);
+        self.foreign_keys
+    }
+
+    /// Executes the client's `PRAGMA foreign_keys` outside a transaction.
+    pub(crate) fn set_foreign_keys(&mut self, on: bool) {
+        // GORM and Knex put back the value that they have read, and may send no pragma for their
+        // next rebuild. On a file they read 0, and never turn foreign keys on.
+        let restores = self.saw_default_keys && self.foreign_keys == Some(false);
+        self.drop_keeps_rows &= !on || restores;
+        self.foreign_keys = Some(on);
     }
 
     /// Returns the session of the open transaction.

@@ -37,6 +37,13 @@ fn a_rebuild_keeps_the_children_unless_the_stream_turns_foreign_keys_on() {
         ),
         ("BEGIN; PRAGMA foreign_keys=ON", "COMMIT", "2"),
         ("PRAGMA foreign_keys=ON", "", "0"),
+        ("PRAGMA foreign_keys=0; PRAGMA foreign_keys=1", "", "0"),
+        ("PRAGMA foreign_keys; PRAGMA foreign_keys=1", "", "0"),
+        (
+            "PRAGMA foreign_keys; PRAGMA foreign_keys=0; PRAGMA foreign_keys=1",
+            "",
+            "2",
+        ),
     ] {
         let mut driver = populated(&cluster);
         driver.script(before);
