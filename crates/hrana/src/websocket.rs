@@ -167,7 +167,12 @@ impl Hrana {
             () = stopping => CloseReason::Close(CloseCode::Away, "the node is shutting down".to_owned()),
         };
         let (code, mut reason) = match end {
-            CloseReason::Disconnected => return,
+            CloseReason::Disconnected => {
+                // The reply to a client's Close frame is only queued so far. This fails if the
+                // client has disconnected without one.
+                timeout(CLOSE_TIMEOUT, socket.flush()).await.ok();
+                return;
+            }
             CloseReason::Close(code, reason) => (code, reason),
             CloseReason::Unauthorized(error) => {
                 let message = String::from_utf8_lossy(&render::hello_error(&error)).into_owned();

@@ -176,6 +176,18 @@ async fn protocol_violation_closes_the_connection() {
     }
 }
 
+#[tokio::test]
+async fn close_frame_is_answered() {
+    let mock = mock_node(NodeRole::Leader);
+    let mut client = connect(&mock).await;
+    let frame = tokio_tungstenite::tungstenite::protocol::CloseFrame {
+        code: 1000_u16.into(),
+        reason: "".into(),
+    };
+    client.0.send(Message::Close(Some(frame))).await.unwrap();
+    assert_eq!(client.receive().await, 1000);
+}
+
 #[tokio::test(start_paused = true)]
 async fn disconnect_rolls_back_the_transaction() {
     let mock = mock_node(NodeRole::Leader);
