@@ -119,6 +119,7 @@ const FINDINGS: &[(u64, &str)] = &[
         894_015_286_248,
         "a check expected a new node to start on a full disk",
     ),
+    (715_549_796_789, "a load was applied twice"),
 ];
 
 #[test]

@@ -64,6 +64,10 @@ async fn propose<M: StateMachine>(
         _ => ChangeError::NotLeader { leader: None },
     })?;
     if !is_current(&to) {
+        if !state.serves() {
+            // This node may have skipped the entry, so the next leader must tell the outcome.
+            return Err(ChangeError::NotLeader { leader: None });
+        }
         let what = "the cluster settings were changed concurrently: check them and retry";
         return Err(ChangeError::refused(what));
     }

@@ -596,7 +596,7 @@ impl<M: StateMachine> Applier<M> {
         sink: M::Sink,
         replaced: Replaced,
     ) -> Result<(), MachineError> {
-        self.drop_load(LoadEnd::Dropped);
+        self.drop_load(LoadEnd::Unknown);
         let end = sink.end();
         let Start {
             id,

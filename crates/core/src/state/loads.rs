@@ -68,6 +68,8 @@ pub(crate) enum LoadEnd {
     Dropped,
     /// The state was not replaced, because it was written to during the load.
     Invalidated,
+    /// This node has installed a snapshot instead of applying the rest of the load.
+    Unknown,
 }
 
 /// A load operation from the log.

@@ -128,7 +128,13 @@ impl<M: StateMachine> Writes<M> {
         match self.state.loads.borrow().finished {
             Some((finished, LoadEnd::Replaced(at))) if finished == load => Ok(at),
             Some((finished, LoadEnd::Invalidated)) if finished == load => Err(WriteError::Conflict),
-            _ => Err(load_aborted()),
+            Some((finished, LoadEnd::Dropped)) if finished == load => Err(load_aborted()),
+            // This node has failed to apply the entry, or has already applied a later load. The
+            // other members may have replaced their state.
+            _ => Err(WriteError::Unknown {
+                cause: "the load's last entry was committed, but this node lacks its result"
+                    .to_owned(),
+            }),
         }
     }
 

@@ -65,6 +65,8 @@ pub(crate) struct List {
     inner: Arc<Mutex<Inner>>,
     /// Number of upcoming `prepare` calls that fail, and whether they can be retried.
     pub(crate) failing: Mutex<Option<(u64, Retry)>>,
+    /// Whether those failures also affect entries without a request.
+    pub(crate) fails_to_finish: AtomicBool,
     /// While the list has this many lines, applying fails with a retryable error.
     pub(crate) lines_max: AtomicU64,
     pub(crate) epochs: AtomicU64,
@@ -118,6 +120,7 @@ impl List {
             style,
             inner: Arc::new(Mutex::new(inner)),
             failing: Mutex::new(None),
+            fails_to_finish: AtomicBool::new(false),
             lines_max: AtomicU64::new(u64::MAX),
             epochs: AtomicU64::new(0),
             checkpoints: AtomicBool::new(true),
@@ -495,6 +498,9 @@ impl StateMachine for List {
     }
 
     fn finish(&self, end: AppliedState) -> Result<(), MachineError> {
+        if self.fails_to_finish.load(Ordering::Relaxed) {
+            self.fail()?;
+        }
         let mut inner = lock(&self.inner);
         assert!(
             end.id > inner.applied.end.id,

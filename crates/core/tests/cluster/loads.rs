@@ -191,3 +191,19 @@ async fn members_stage_a_load_again_after_a_transient_failure() {
         assert_eq!(cluster.agreed(3).await, ["x", "y", "z"]);
     }
 }
+
+/// After a definite failure the sender would start over, and erase the writes since the first load.
+#[tokio::test(start_paused = true)]
+async fn leader_that_fails_to_install_a_committed_load_reports_an_unknown_outcome() {
+    for style in [Style::Statement, Style::Page] {
+        let cluster = Cluster::form(3, style).await;
+        let old = cluster.leader().await;
+        old.load_part(1, &chunks(&["x", "y"])).await.unwrap();
+        *old.machine.failing.lock().unwrap() = Some((1, Retry::Useless));
+        let error = old.load_end(1).await.unwrap_err();
+        assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
+        assert_eq!(cluster.agreed(2).await, ["x", "y"]);
+        let other = cluster.followers(old.id)[0];
+        assert!(other.load_end(1).await.is_ok(), "a retry finds the outcome");
+    }
+}

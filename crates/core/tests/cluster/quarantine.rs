@@ -197,3 +197,14 @@ async fn status_reports_the_backlog_of_a_stuck_state_machine() {
     .await;
     assert_eq!(stuck.member.status().unapplied, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_fails_during_a_change_of_the_settings_reports_no_conflict() {
+    let cluster = Cluster::form(3, Style::Statement).await;
+    let old = cluster.leader().await;
+    old.push("a").await.unwrap();
+    *old.machine.failing.lock().unwrap() = Some((1, Retry::Useless));
+    old.machine.fails_to_finish.store(true, Ordering::Relaxed);
+    let change = (old.member).change_settings("same".into(), "other".into(), 30 * SECOND);
+    change.await.unwrap();
+}
