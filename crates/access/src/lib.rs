@@ -51,3 +51,5 @@ pub use trust::Trust;
 pub use users::{AuthCache, Credentials, Permission, Users, hash_password};
 #[doc(hidden)]
 pub use users::{EditedUser, UserSource};
+#[doc(hidden)]
+pub use watched::Watched;

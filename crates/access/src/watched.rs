@@ -21,7 +21,8 @@ type Stamp = Option<(SystemTime, u64)>;
 
 type Builder<T> = Box<dyn Fn() -> Result<T, AccessError> + Send + Sync>;
 
-pub(crate) struct Watched<T>(Arc<Inner<T>>);
+/// The value of some files. Internal to sqlrep.
+pub struct Watched<T>(Arc<Inner<T>>);
 
 impl<T> Clone for Watched<T> {
     fn clone(&self) -> Self {
@@ -52,8 +53,9 @@ fn read_stamps(files: &[PathBuf]) -> Vec<Stamp> {
     files.iter().map(stamp).collect()
 }
 
+#[doc(hidden)]
 impl<T> Watched<T> {
-    pub(crate) fn new(
+    pub fn new(
         files: impl IntoIterator<Item = impl AsRef<Path>>,
         build: impl Fn() -> Result<T, AccessError> + Send + Sync + 'static,
     ) -> Result<Self, AccessError> {
@@ -76,12 +78,14 @@ impl<T> Watched<T> {
         })))
     }
 
-    pub(crate) fn get(&self) -> Arc<T> {
+    #[must_use]
+    pub fn get(&self) -> Arc<T> {
         self.0.get()
     }
 
     /// Returns why the current contents of the files are not in effect, if they aren't.
-    pub(crate) fn failure(&self) -> Option<String> {
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
         self.0.get();
         let state = self.0.state();
         (!state.last_error.is_empty()).then(|| {

@@ -71,7 +71,7 @@ impl Configuration {
 }
 
 /// The files with the configuration of one cluster.
-pub struct ConfigurationFiles(Arc<dyn Store>);
+pub struct ConfigurationFiles(pub(crate) Arc<dyn Store>);
 
 #[doc(hidden)]
 impl ConfigurationFiles {

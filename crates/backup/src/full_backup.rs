@@ -12,6 +12,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::NamedTempFile;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The location of a single-file backup. Creating one doesn't contact the destination.
 #[derive(Clone, Debug)]
@@ -51,6 +52,15 @@ impl FullBackup {
     pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
         self.destination = self.destination.with_key(key);
         self
+    }
+
+    /// Returns a hash of the public key that encrypts the next upload.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_id(&self) -> Option<u64> {
+        Some(xxh3_64(
+            self.destination.key()?.state().encrypting.as_bytes(),
+        ))
     }
 
     /// Fails if the existing file was stored with another key, or with a key and now there is none,

@@ -130,7 +130,7 @@ pub(crate) async fn merge_all(
                 merged += batch.len();
                 added.extend(file);
             }
-            Err(error @ BackupError::Damaged { .. }) => {
+            Err(error @ (BackupError::Damaged { .. } | BackupError::Key { .. })) => {
                 let damaged = find_superseded_damage(store, &batch).await?.ok_or(error)?;
                 files.retain(|file| file.id != damaged);
             }
@@ -141,16 +141,22 @@ pub(crate) async fn merge_all(
 }
 
 /// Finds a damaged file among `files` that a snapshot has made unnecessary. Compaction skips such
-/// a file; otherwise it would block its level forever.
+/// a file; otherwise it would block its level forever. So would a file of a retired key.
 async fn find_superseded_damage(
     store: &Arc<dyn Store>,
     files: &[StoredFile],
 ) -> Result<Option<FileId>, BackupError> {
     let snapshots = store.list(Level::SNAPSHOTS).await?;
-    let newest = snapshots.last().map(|file| file.id.max).unwrap_or_default();
-    for file in files.iter().filter(|file| file.id.max <= newest) {
+    let Some(newest) = snapshots.last() else {
+        return Ok(None);
+    };
+    for file in files.iter().filter(|file| file.id.max <= newest.id.max) {
         match verify(store, *file).await {
             Err(BackupError::Damaged { .. }) => return Ok(Some(file.id)),
+            // If the snapshot can't be read either, the key is wrong.
+            Err(BackupError::Key { .. }) => {
+                return listed_header(&**store, newest).await.map(|_| Some(file.id));
+            }
             verified => verified?,
         }
     }

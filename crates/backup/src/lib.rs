@@ -57,6 +57,8 @@ mod recorded_checksum;
 mod redact;
 mod restore;
 #[doc(hidden)]
+pub mod rotation;
+#[doc(hidden)]
 pub mod salvage;
 mod sqlite;
 mod stamp;

@@ -186,7 +186,7 @@ impl Plan {
     }
 }
 
-fn is_snapshot(file: FileId) -> bool {
+pub(crate) fn is_snapshot(file: FileId) -> bool {
     file.level == Level::SNAPSHOTS && file.min == Txid(1)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::clock_steps::{ClockStep, SKEW_MAX_MS, format_time};
 use crate::error::BackupError;
-use crate::plan::{Plan, list_files, listed_header};
+use crate::plan::{Plan, is_snapshot, list_files, listed_header};
 use crate::store::{Level, Store, StoredFile};
 
 /// Returns the files up to the newest one whose header has a time before `unix_ms`. Fails if a
@@ -52,15 +52,19 @@ async fn describe(store: &dyn Store, file: StoredFile) -> Result<String, BackupE
     Ok(format!("--txid {} ({time})", file.id.max))
 }
 
-/// Returns the files of one period that are older than `unix_ms`, by a search of each level.
+/// Returns the files of one period that are older than `unix_ms`, by a search of each level. It
+/// omits the changes that the newest such snapshot covers, whose key may have been retired.
 async fn search(
     store: &dyn Store,
     files: &[StoredFile],
     unix_ms: i64,
 ) -> Result<Vec<StoredFile>, BackupError> {
-    let mut older = Vec::new();
-    for level in files.chunk_by(|one, other| one.id.level == other.id.level) {
+    let (mut older, mut base) = (Vec::new(), None);
+    let mut levels = Vec::from_iter(files.chunk_by(|one, other| one.id.level == other.id.level));
+    levels.sort_by_key(|level| level[0].id.level != Level::SNAPSHOTS);
+    for level in levels {
         let mut level = level.to_vec();
+        level.retain(|file| Some(file.id.max) > base);
         level.sort_unstable_by_key(|file| file.id.max);
         let (mut low, mut high) = (0, level.len());
         while low < high {
@@ -82,6 +86,9 @@ async fn search(
             }
         }
         older.extend_from_slice(&level[..low]);
+        if let Some(snapshot) = older.last().filter(|file| is_snapshot(file.id)) {
+            base = Some(snapshot.id.max);
+        }
     }
     Ok(older)
 }

@@ -6,7 +6,7 @@ use crate::command::{program, sqlrep};
 use crate::waiting::until;
 use rusqlite::Connection;
 use serde_json::json;
-use sqlrep_backup::{generate_age_key, is_encrypted};
+use sqlrep_backup::{BackupKey, decrypt_if_encrypted, generate_age_key, is_encrypted};
 use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
@@ -122,6 +122,33 @@ fn scheduled_backups_and_exports_are_encrypted() {
     assert!(site.is_encrypted("app.db.age") && site.is_encrypted("full/app.db.gz"));
     assert_has_row(&site.start("key", &[("auto-restore", "download.json")]));
     assert_has_row(&site.start("key", &[("init-from", "app.db.age")]));
+}
+
+#[test]
+fn an_unchanged_scheduled_backup_is_uploaded_again_with_a_new_key() {
+    let site = Site::new();
+    let sub = json!({"dir": site.path("full"), "name": "app.db.gz"});
+    let upload = json!({"type": "file", "interval": "1s", "sub": sub});
+    fs::write(site.path("upload.json"), upload.to_string()).unwrap();
+    let cluster = site.start("key", &[("auto-backup", "upload.json")]);
+    cluster.nodes[0].client.execute_ok(ROW);
+    let [old, new] = ["key", "other"].map(|name| fs::read_to_string(site.path(name)).unwrap());
+    let wait_for = |key: &str| {
+        let (key, path) = (
+            BackupKey::parse(key, "").unwrap(),
+            site.path("full/app.db.gz"),
+        );
+        until("the upload has the key", || {
+            let file = fs::File::open(&path).ok()?;
+            decrypt_if_encrypted(Path::new(&path), file, Some(&key))
+                .ok()
+                .map(drop)
+        });
+        assert!(site.is_encrypted("full/app.db.gz"));
+    };
+    wait_for(&old);
+    fs::write(site.path("key"), format!("{new}{old}")).unwrap();
+    wait_for(&new);
 }
 
 #[test]

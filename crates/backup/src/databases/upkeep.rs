@@ -12,6 +12,7 @@ use crate::levels::{
 };
 use crate::monitor::{Damage, Monitor};
 use crate::plan::{Plan, list_files, listed_header};
+use crate::rotation::has_old_key_in;
 use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer::Writer;
 use sqlrep_ltx::Txid;
@@ -26,7 +27,7 @@ const MANY_FILES: usize = 100;
 pub enum Need {
     /// None.
     Nothing,
-    /// The periodic snapshot.
+    /// The periodic snapshot, or one that replaces the files of an old key.
     Snapshot,
     /// A snapshot without which the backup can't be restored, for this reason.
     Repair(String),
@@ -91,12 +92,15 @@ pub async fn maintain(
     if newest > reach(Level::SNAPSHOTS) {
         next_ms = next_ms.min(next_multiple(levels.snapshot, now_ms));
     }
+    let has_old_key = has_old_key_in(&**store, &files).await?;
     let expiry =
         delete_expired_of(&**store, Listing::Known(&files), &added, levels, now_ms).await?;
     next_ms = next_ms.min(expiry.next_ms);
     let rest = levels.merge.get(1).filter(|_| files.len() >= MANY_FILES);
     Ok(Upkeep {
-        need: match is_snapshot_overdue(last(Level::SNAPSHOTS), newest, levels, now_ms) {
+        need: match has_old_key
+            || is_snapshot_overdue(last(Level::SNAPSHOTS), newest, levels, now_ms)
+        {
             true => Need::Snapshot,
             false => Need::Nothing,
         },

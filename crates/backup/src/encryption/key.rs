@@ -7,9 +7,12 @@
 
 use super::{HEADER_BYTES_MAX, damage_error, key_error};
 use crate::error::{BackupError, settings};
+use crate::store::KeyState;
 use age::secrecy::ExposeSecret;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
+use sqlrep_access::{AccessError, Watched};
+use sqlrep_env::Lock;
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::io::{self, BufRead, Write};
@@ -26,13 +29,50 @@ const PADDING_BYTES_MAX: usize = 512;
 type Identity = Box<dyn age::Identity + Send + Sync>;
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
 
+struct Pair {
+    public: String,
+    identity: Identity,
+    recipient: Recipient,
+}
+
+/// The contents of an identity file.
+struct Keys {
+    /// It is never empty.
+    pairs: Vec<Pair>,
+    /// If there are any, they replace the pair that would encrypt.
+    recipients: Vec<Recipient>,
+}
+
+impl Keys {
+    fn find(&self, public: &str) -> Option<&Pair> {
+        self.pairs.iter().find(|pair| pair.public == public)
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let sorted = BTreeSet::from_iter(self.pairs.iter().map(|pair| &*pair.public));
+        xxh3_64(String::from_iter(sorted).as_bytes())
+    }
+}
+
+#[derive(Clone)]
+enum Source {
+    Fixed(Arc<Keys>),
+    File(Watched<Arc<Keys>>),
+}
+
+/// Which identity of a watched file encrypts.
+#[derive(Default)]
+struct Choice {
+    public: Option<String>,
+    /// Whether a new first identity has to wait for [`BackupKey::approve`].
+    needs_approval: bool,
+}
+
 /// The identities that decrypt a backup, and the recipients for which new files are encrypted.
 #[derive(Clone)]
 pub struct BackupKey {
-    identities: Arc<[Identity]>,
-    recipients: Arc<[Recipient]>,
-    /// A hash of the identities' public keys, regardless of their order.
-    pub(super) fingerprint: u64,
+    source: Source,
+    choice: Arc<Lock<Choice>>,
 }
 
 impl fmt::Debug for BackupKey {
@@ -49,22 +89,22 @@ pub fn generate_age_key() -> String {
     format!("# public key: {public}\n{}\n", secret.expose_secret())
 }
 
-fn parse_identity(text: &str) -> Option<(String, Identity, Recipient)> {
+fn parse_identity(text: &str) -> Option<Pair> {
     if let Ok(identity) = text.parse::<x25519::Identity>() {
         let recipient = identity.to_public();
-        return Some((
-            recipient.to_string(),
-            Box::new(identity),
-            Box::new(recipient),
-        ));
+        return Some(Pair {
+            public: recipient.to_string(),
+            identity: Box::new(identity),
+            recipient: Box::new(recipient),
+        });
     }
     let identity = text.parse::<pq::Identity>().ok()?;
     let recipient = identity.to_public();
-    Some((
-        recipient.to_string(),
-        Box::new(identity),
-        Box::new(recipient),
-    ))
+    Some(Pair {
+        public: recipient.to_string(),
+        identity: Box::new(identity),
+        recipient: Box::new(recipient),
+    })
 }
 
 fn parse_recipient(text: &str) -> Option<Recipient> {
@@ -80,8 +120,43 @@ fn keys(text: &str) -> impl Iterator<Item = &str> {
     lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
+fn load(path: &Path, choice: &Lock<Choice>) -> Result<Arc<Keys>, AccessError> {
+    let invalid = |what: String| AccessError::Content {
+        path: path.to_owned(),
+        what,
+    };
+    let key = BackupKey::parse(&sqlrep_access::read_text(path, FILE_BYTES_MAX)?, "");
+    let keys = key.map_err(|error| invalid(error.to_string()))?.keys();
+    let mut choice = choice.lock();
+    match &choice.public {
+        // The file was overwritten or cut short, and couldn't read the newest backup files.
+        Some(used) if keys.find(used).is_none() => {
+            return Err(invalid(format!(
+                "it lacks the identity of {used}, which encrypts the backup; keep that identity \
+                 after the new one"
+            )));
+        }
+        Some(_) if choice.needs_approval => {}
+        _ => choice.public = Some(keys.pairs[0].public.clone()),
+    }
+    Ok(keys)
+}
+
 #[doc(hidden)]
 impl BackupKey {
+    /// Like [`read`](Self::read), but follows the valid changes of the file.
+    pub fn watch(path: &Path) -> Result<Self, BackupError> {
+        // A pipe can be read only once.
+        if !path.is_file() {
+            return Self::read(path);
+        }
+        let choice = Arc::<Lock<Choice>>::default();
+        let (file, shared) = (path.to_owned(), choice.clone());
+        let watched = Watched::new([path], move || load(&file, &shared));
+        let source = Source::File(watched.map_err(|error| settings(error.to_string()))?);
+        Ok(Self { source, choice })
+    }
+
     /// Reads an identity file. Its first identity encrypts, and all of them decrypt.
     pub fn read(path: &Path) -> Result<Self, BackupError> {
         let name = path.to_string_lossy();
@@ -104,26 +179,82 @@ impl BackupKey {
         let identities = keys(identities).enumerate().map(|(at, text)| {
             parse_identity(text).ok_or_else(|| invalid("identity", at, "AGE-SECRET-KEY-"))
         });
-        let (public, identities, own): (BTreeSet<_>, Vec<_>, Vec<_>) =
-            identities.collect::<Result<_, _>>()?;
+        let pairs = identities.collect::<Result<Vec<_>, _>>()?;
         let recipients = keys(recipients).enumerate().map(|(at, text)| {
             parse_recipient(text).ok_or_else(|| invalid("recipient", at, "age1"))
         });
-        let mut recipients = recipients.collect::<Result<Vec<_>, _>>()?;
-        let Some(first) = own.into_iter().next() else {
+        let recipients = recipients.collect::<Result<Vec<_>, _>>()?;
+        if pairs.is_empty() {
             return Err(settings(
                 "there is no identity; compaction and verification need one to read the backup",
             ));
-        };
-        if recipients.is_empty() {
-            recipients.push(first);
         }
         let key = Self {
-            identities: identities.into(),
-            recipients: recipients.into(),
-            fingerprint: xxh3_64(String::from_iter(public).as_bytes()),
+            source: Source::Fixed(Arc::new(Keys { pairs, recipients })),
+            choice: Arc::default(),
         };
         key.check_round_trip().map(|()| key)
+    }
+
+    /// Returns the public key and the line of each valid identity in the text of a file.
+    #[must_use]
+    pub fn identities_in(text: &str) -> Vec<(String, &str)> {
+        keys(text)
+            .filter_map(|line| Some((parse_identity(line)?.public, line)))
+            .collect()
+    }
+
+    pub(super) fn reload_failure(&self) -> Option<String> {
+        match &self.source {
+            Source::Fixed(_) => None,
+            Source::File(file) => file.failure(),
+        }
+    }
+
+    fn keys(&self) -> Arc<Keys> {
+        match &self.source {
+            Source::Fixed(keys) => keys.clone(),
+            Source::File(file) => Arc::clone(&*file.get()),
+        }
+    }
+
+    fn chosen<'a>(&self, keys: &'a Keys) -> &'a Pair {
+        let chosen = self
+            .choice
+            .lock()
+            .public
+            .as_ref()
+            .and_then(|it| keys.find(it));
+        chosen.unwrap_or(&keys.pairs[0])
+    }
+
+    pub(crate) fn state(&self) -> KeyState {
+        let keys = self.keys();
+        KeyState {
+            all: keys.pairs.iter().map(|pair| pair.public.clone()).collect(),
+            encrypting: self.chosen(&keys).public.clone(),
+            fingerprint: keys.fingerprint(),
+        }
+    }
+
+    pub(super) fn approve(&self, state: &KeyState) {
+        let keys = self.keys();
+        let mut choice = self.choice.lock();
+        choice.needs_approval = true;
+        if keys.fingerprint() == state.fingerprint {
+            choice.public = Some(keys.pairs[0].public.clone());
+        }
+    }
+
+    /// Returns the public key of the first identity that decrypts a file which begins with `start`.
+    pub(super) fn key_of(&self, start: &[u8]) -> Option<String> {
+        let fits = |pair: &&Pair| {
+            let identity = std::iter::once(&*pair.identity as _);
+            Decryptor::new_buffered(start)
+                .and_then(|it| it.decrypt(identity))
+                .is_ok()
+        };
+        Some(self.keys().pairs.iter().find(fits)?.public.clone())
     }
 
     /// Fails if the files that this key encrypts couldn't be read with it.
@@ -141,7 +272,12 @@ impl BackupKey {
 
     /// Starts an encrypted file. It is complete once the caller has called `finish` on the result.
     pub fn encrypt<W: Write>(&self, to: W) -> io::Result<StreamWriter<W>> {
-        let recipients = self.recipients.iter().map(|it| &**it as _);
+        let keys = self.keys();
+        let own = keys
+            .recipients
+            .is_empty()
+            .then(|| &self.chosen(&keys).recipient);
+        let recipients = keys.recipients.iter().chain(own).map(|it| &**it as _);
         let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
         encryptor.wrap_output(to)
     }
@@ -154,7 +290,8 @@ impl BackupKey {
     ) -> Result<StreamReader<R>, BackupError> {
         let start = from.fill_buf().map_err(|error| damage_error(file, error))?;
         super::reject_armor(file, start)?;
-        let identities = self.identities.iter().map(|it| &**it as _);
+        let keys = self.keys();
+        let identities = keys.pairs.iter().map(|it| &*it.identity as _);
         let decrypted = Decryptor::new_buffered(from).and_then(|it| it.decrypt(identities));
         decrypted.map_err(|error| match error {
             DecryptError::NoMatchingKeys => key_error(

@@ -6,7 +6,9 @@
 use super::range::{Parts, stored_range};
 use super::{BackupKey, HEADER_BYTES_MAX};
 use crate::error::BackupError;
-use crate::store::{Content, FileId, Level, Listings, Store, StoredFile, database_bytes};
+use crate::store::{
+    Content, FileId, KeyState, Keyring, Level, Listings, Store, StoredFile, database_bytes,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -99,6 +101,26 @@ impl EncryptedStore {
 }
 
 #[async_trait]
+impl Keyring for EncryptedStore {
+    fn state(&self) -> KeyState {
+        self.key.state()
+    }
+
+    fn reload_failure(&self) -> Option<String> {
+        self.key.reload_failure()
+    }
+
+    fn approve(&self, state: &KeyState) {
+        self.key.approve(state);
+    }
+
+    async fn key_of(&self, file: StoredFile) -> Result<Option<String>, BackupError> {
+        let header = 0..file.bytes.min(HEADER_BYTES_MAX as u64);
+        Ok(self.key.key_of(&self.read_stored(file.id, header).await?))
+    }
+}
+
+#[async_trait]
 impl Store for EncryptedStore {
     fn name(&self) -> String {
         self.inner.name()
@@ -108,8 +130,8 @@ impl Store for EncryptedStore {
         self.inner.is_inline()
     }
 
-    fn key_fingerprint(&self) -> Option<u64> {
-        Some(self.key.fingerprint)
+    fn keyring(&self) -> Option<&dyn Keyring> {
+        Some(self)
     }
 
     fn below(&self, path: &str) -> Option<Arc<dyn Store>> {

@@ -11,6 +11,7 @@ mod downloads;
 mod foreign;
 #[cfg(feature = "places")]
 mod http;
+mod keyring;
 #[cfg(feature = "places")]
 mod layout;
 #[cfg(feature = "places")]
@@ -36,6 +37,7 @@ pub(crate) use directory::DirectoryStore;
 pub(crate) use downloads::SharedClient;
 #[cfg(feature = "places")]
 pub(crate) use http::{Https, read_small_body};
+pub use keyring::{KeyState, Keyring};
 #[cfg(feature = "places")]
 pub(crate) use layout::{EitherLayout, KeyLayout};
 #[cfg(feature = "places")]
@@ -233,9 +235,9 @@ pub trait Store: fmt::Debug + Send + Sync {
         Ok(None)
     }
 
-    /// Returns a hash of the public keys whose files this store can read, if it is encrypted.
+    /// Returns the keys of this store, if it is encrypted.
     #[doc(hidden)]
-    fn key_fingerprint(&self) -> Option<u64> {
+    fn keyring(&self) -> Option<&dyn Keyring> {
         None
     }
 

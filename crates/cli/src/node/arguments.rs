@@ -383,7 +383,8 @@ pub(crate) struct NodeArguments {
     pub(crate) backup_proof_interval: Option<Period>,
 
     /// Identity file from age-keygen. Its first identity encrypts --backup and --auto-backup, and
-    /// all of them decrypt backups. Use the same file on all nodes. Default: no encryption
+    /// all of them decrypt backups. Use the same file on all nodes. It is reloaded when it changes.
+    /// Default: no encryption
     #[arg(long, env = "SQLREP_BACKUP_KEY", value_name = "FILE", help_heading = BACKUP)]
     pub(crate) backup_key: Option<PathBuf>,
 

@@ -1,7 +1,7 @@
 //! The flags for backups, and for the initial database of a new cluster.
 
 use super::arguments::NodeArguments;
-use crate::replicas::{read_key, variable};
+use crate::replicas::variable;
 use sqlrep_backup::{BackupError, BackupKey, Destination, Levels, Owner};
 use sqlrep_node::ContinuousBackup;
 use sqlrep_server::{AutoBackup, AutoRestore, Seed, ServerOptions};
@@ -17,7 +17,12 @@ pub(super) fn configure(
     arguments: &NodeArguments,
     server: &mut ServerOptions,
 ) -> Result<(), String> {
-    let key = read_key(arguments.backup_key.as_deref()).map_err(|error| error.to_string())?;
+    let key = arguments
+        .backup_key
+        .as_deref()
+        .map(BackupKey::watch)
+        .transpose();
+    let key = key.map_err(|error| format!("--backup-key: {error}"))?;
     server.node.backup = continuous_backup(arguments, key.as_ref())?;
     server.node.backup_takeover = parse_takeover(arguments)?;
     let auto_backup = arguments.auto_backup.as_deref().map(AutoBackup::read);

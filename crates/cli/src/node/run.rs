@@ -223,8 +223,8 @@ async fn log_hangups() -> io::Error {
     };
     while hangups.recv().await.is_some() {
         tracing::warn!(
-            "ignoring SIGHUP: certificates and users are reloaded when their files change, and \
-             other settings need a restart"
+            "ignoring SIGHUP: certificates, keys and users are reloaded when their files change, \
+             and other settings need a restart"
         );
     }
     std::future::pending().await

@@ -76,6 +76,10 @@ pub(crate) struct BackupsArguments {
     #[arg(long, conflicts_with = "level")]
     pub(crate) list_databases: bool,
 
+    /// List the keys of --backup-key instead, and what still needs each of them
+    #[arg(long, conflicts_with_all = ["level", "list_databases"])]
+    pub(crate) list_keys: bool,
+
     /// Print JSON. Default: one line for each file
     #[arg(long)]
     pub(crate) json: bool,

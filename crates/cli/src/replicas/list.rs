@@ -8,7 +8,9 @@ use crate::terminal::{self, escape_control};
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use sqlrep_backup::rotation::{KeyUse, key_uses};
 use sqlrep_backup::{StoredFile, list_files};
+use sqlrep_env::Env;
 
 /// Runs `sqlrep backups`.
 pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
@@ -21,6 +23,14 @@ pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
             Ok(text) => terminal::print_result(Ok::<_, String>(text)),
             Err(exit) => exit,
         };
+    }
+    if arguments.list_keys {
+        let text = match block_on(async { key_uses(&place.open()?, Env::real().clock).await }) {
+            Ok(uses) if arguments.json => format!("{:#}\n", key_objects(&uses)),
+            Ok(uses) => key_table(&uses),
+            Err(exit) => return exit,
+        };
+        return terminal::print_result(Ok::<_, String>(text));
     }
     let listed = block_on(async {
         let selected = further::select(&place, &arguments.address, None).await?;
@@ -83,6 +93,30 @@ pub(super) fn table(files: &[StoredFile]) -> String {
     }
     if let Some(size) = table.column_mut(3) {
         size.set_cell_alignment(CellAlignment::Right);
+    }
+    plain(&table)
+}
+
+fn key_objects(uses: &[KeyUse]) -> Value {
+    let object = |row: &KeyUse| json!({"key": row.key, "newest_files": row.newest, "earlier_files": row.earlier});
+    uses.iter().map(object).collect()
+}
+
+/// Formats one line for each key.
+pub(crate) fn key_table(uses: &[KeyUse]) -> String {
+    let mut table = Table::new();
+    table
+        .load_style(presets::NOTHING)
+        .set_header(["key", "files", "needed for"]);
+    for row in uses {
+        let need = match (row.newest, row.earlier) {
+            (0, 0) => "nothing",
+            (0, _) => "earlier states",
+            _ => "the newest state",
+        };
+        // A post-quantum key has about two thousand characters.
+        let key = format!("{:.20}", row.key.as_deref().unwrap_or("unknown"));
+        table.add_row([key, (row.newest + row.earlier).to_string(), need.to_owned()]);
     }
     plain(&table)
 }

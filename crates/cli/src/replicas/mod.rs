@@ -25,7 +25,7 @@ pub(crate) use arguments::{
 };
 pub(crate) use databases::{run as databases, status};
 pub(crate) use key::{KeyArgument, read_key};
-pub(crate) use list::{plain as plain_table, run as backups};
+pub(crate) use list::{key_table, plain as plain_table, run as backups};
 pub(crate) use replicate::run as replicate;
 pub(crate) use resolve::variable;
 pub(crate) use restore::run as restore;

@@ -2,11 +2,13 @@
 //!
 //! Each term stores them anew, so that its file outranks a late upload of a former leader.
 
+use super::authority::confirm_leadership;
 use super::manager::BackupManager;
 use crate::settings::StoredSettings;
-use sqlrep_backup::BackupError;
 use sqlrep_backup::configuration::{Configuration, ConfigurationFiles};
 use sqlrep_backup::salvage::is_loss;
+use sqlrep_backup::{BackupError, rotation};
+use sqlrep_core::ReadLevel;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -18,6 +20,8 @@ struct Stored {
     index: u64,
     settings: Arc<StoredSettings>,
     users: u64,
+    /// The target of a rotation.
+    key: Option<String>,
     checked: Instant,
 }
 
@@ -44,7 +48,8 @@ impl ConfigurationUploads {
         })
     }
 
-    /// Stores the configuration if it has changed or was lost. A backup begins with the first data.
+    /// Stores the configuration if it or the key has changed, or if it was lost. A backup begins
+    /// with the first data.
     pub(super) async fn update(&mut self, manager: &BackupManager) -> Result<(), BackupError> {
         let Some(files) = self
             .files
@@ -53,7 +58,15 @@ impl ConfigurationUploads {
         else {
             return Ok(());
         };
+        let key = rotation::target(&*manager.backup.store);
+        let stored_key = self.stored.as_ref().and_then(|old| old.key.as_ref());
+        let has_new_key = key.as_ref() != stored_key;
+        if has_new_key {
+            // A barrier entry provides an unused name for the file.
+            Box::pin(confirm_leadership(&manager.member, ReadLevel::Strong)).await?;
+        }
         let new = Stored {
+            key,
             index: manager.applied_index(),
             settings: manager.settings.get(),
             users: manager.member.catalog().borrow().users().digest(),
@@ -61,7 +74,8 @@ impl ConfigurationUploads {
         };
         // A change is visible just before its index, and then waits for the next call.
         if let Some(old) = &mut self.stored
-            && (old.index == new.index || (old.users == new.users && old.settings == new.settings))
+            && (old.index == new.index
+                || (!has_new_key && old.users == new.users && old.settings == new.settings))
         {
             if old.checked.elapsed() < CHECK_INTERVAL {
                 return Ok(());

@@ -34,6 +34,7 @@ mod history;
 mod lag;
 mod manager;
 mod recent_manifest;
+mod rotation;
 mod separate;
 mod shutdown;
 mod status;

@@ -7,6 +7,7 @@ use super::configuration::ConfigurationUploads;
 use super::databases::Further;
 use super::history::History;
 use super::manager::BackupManager;
+use super::rotation::Rotation;
 use super::status::Progress;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN};
@@ -120,6 +121,7 @@ impl BackupManager {
         let mut configuration = ConfigurationUploads::open(self).await?;
         let (mut chain, authority) = self.open(cluster, &mut configuration).await?;
         let mut compactor = self.compactor(self.backup.store.clone());
+        let mut rotation = Rotation::default();
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         // The newest transactions that the monitor has listed, and that an audit has covered.
         let (opened, mut listed, mut covered) = (audited, Txid(0), Txid(0));
@@ -162,7 +164,7 @@ impl BackupManager {
             listed = listed.max(compactor.listed_newest());
             // Retention must not delete files of a chain that this cluster hasn't continued.
             if chain.index().is_some() {
-                self.maintain(&mut compactor, &chain, &mut verifications)
+                self.maintain(&mut compactor, &chain, &mut verifications, &mut rotation)
                     .await;
             }
             let interval = self.backup.interval;
@@ -273,12 +275,23 @@ impl BackupManager {
         compactor: &mut Compactor,
         chain: &BackupChain,
         verifications: &mut VerificationSchedule,
+        rotation: &mut Rotation,
     ) {
         let now_ms = self.now_ms();
         if compactor.is_busy() || !self.is_trusted() || self.shared.damage().is_some() {
             return;
         }
-        if verifications.is_next(self) {
+        if rotation.needs_snapshot(&*self.backup.store).await {
+            let (mut chain, manager) = (chain.clone(), self.clone());
+            compactor.begin_snapshot(async move {
+                // A barrier entry gives an idle database an unused TXID.
+                confirm_leadership(&manager.member, ReadLevel::Strong).await?;
+                let tracker = &*manager.tracker;
+                chain
+                    .put_whole(tracker, tracker.newest(), manager.now_ms())
+                    .await
+            });
+        } else if verifications.is_next(self) {
             let verifier = Verifier {
                 store: self.backup.store.clone(),
                 clock: self.env.clock.clone(),

@@ -2,10 +2,15 @@
 //!
 //! The leader reports the differences. A node that has neither sends no request, so its followers
 //! report such a leader. Read replicas may differ on purpose.
+//!
+//! A reloaded backup key begins to encrypt only when the other voters have it, so that any of them
+//! can continue the backup. Each node decides that for itself.
 
 use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers};
 use crate::{JoinAuthorizer, NodeOptions};
 use futures_util::future::join_all;
+use sqlrep_backup::Store;
+use sqlrep_backup::rotation::Keyring;
 use sqlrep_core::NodeId;
 use sqlrep_env::Lock;
 use sqlrep_service::monitor::{Problem, ProblemKind};
@@ -26,26 +31,32 @@ const MEANINGS: [(ProblemKind, &str); 2] = [
     ),
     (
         ProblemKind::BackupKeysDiffer,
-        "backup keys; restart all voters with the same --backup-key",
+        "backup keys; give all voters the same --backup-key file",
     ),
 ];
 
 pub(crate) struct Secrets {
     door: Option<Arc<dyn JoinAuthorizer>>,
-    backup_key: Option<u64>,
+    backup: Option<Arc<dyn Store>>,
     problems: Lock<Vec<Problem>>,
 }
 
 impl Secrets {
     pub(crate) fn new(options: &NodeOptions) -> Self {
-        Self {
+        let secrets = Self {
             door: options.door.clone(),
-            backup_key: options
-                .backup
-                .as_ref()
-                .and_then(|it| it.store.key_fingerprint()),
+            backup: options.backup.as_ref().map(|it| it.store.clone()),
             problems: Lock::default(),
+        };
+        // A node that starts knows no earlier key to stay with.
+        if let Some(keyring) = secrets.keyring() {
+            keyring.approve(&keyring.state());
         }
+        secrets
+    }
+
+    fn keyring(&self) -> Option<&dyn Keyring> {
+        self.backup.as_ref()?.keyring()
     }
 
     pub(crate) fn fingerprints(&self) -> [Option<u64>; 2] {
@@ -57,12 +68,15 @@ impl Secrets {
             .map(|(door, to)| door.prove(to));
         [
             proof.filter(|it| !it.is_empty()).map(|it| xxh3_64(&it)),
-            self.backup_key,
+            self.keyring().map(|it| it.state().fingerprint),
         ]
     }
 
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        self.problems.lock().clone()
+        let mut all = self.problems.lock().clone();
+        let reload = self.keyring().and_then(Keyring::reload_failure);
+        all.extend(reload.map(|failure| ProblemKind::ReloadFailing.with(failure)));
+        all
     }
 
     pub(crate) async fn compare(self: Arc<Self>, peers: Peers) {
@@ -73,6 +87,7 @@ impl Secrets {
             let votes = |node: &NodeId| status.members.get(node).is_some_and(|it| it.voter);
             let mut others = Vec::from_iter(status.members.keys().copied());
             others.retain(|node| *node != peers.node && votes(node) && votes(&peers.node));
+            self.approve_key(&peers, &others).await;
             others.retain(|node| {
                 (leads || status.leader == Some(*node)) && peers.supports_users(*node)
             });
@@ -86,14 +101,30 @@ impl Secrets {
         }
     }
 
+    /// Lets a waiting key encrypt if a majority has it and no voter is known to lack it. A voter
+    /// that is down must not keep a leaked key in use.
+    async fn approve_key(&self, peers: &Peers, others: &[NodeId]) {
+        let keys = self.keyring().map(|it| (it, it.state()));
+        let Some((keyring, state)) = keys.filter(|(_, state)| state.is_waiting()) else {
+            return;
+        };
+        let asked = others.iter().filter(|node| peers.supports_users(**node));
+        let responses = join_all(asked.map(|node| request_fingerprints(peers, *node))).await;
+        let theirs = Vec::from_iter(responses.into_iter().flatten().map(|[_, key]| key));
+        if 2 * theirs.len() >= others.len()
+            && theirs.iter().all(|it| *it == Some(state.fingerprint))
+        {
+            keyring.approve(&state);
+            tracing::info!(
+                key = keyring.state().encrypting,
+                "encrypting backups with a new key"
+            );
+        }
+    }
+
     async fn differences(&self, peers: &Peers, node: NodeId, leads: bool) -> Vec<Problem> {
-        let request = PeerRequest::Monitor(MonitorCall::Fingerprints);
-        let theirs = match peer::call(&peers.member, node, &request, INTERVAL).await {
-            Ok(PeerResponse::Monitor(MonitorResponse::Fingerprints(it)))
-                if leads || it == NEITHER =>
-            {
-                it
-            }
+        let theirs = match request_fingerprints(peers, node).await {
+            Some(it) if leads || it == NEITHER => it,
             // An unreachable member is a problem of its own.
             _ => return Vec::new(),
         };
@@ -106,5 +137,13 @@ impl Secrets {
                 ))
             })
             .collect()
+    }
+}
+
+async fn request_fingerprints(peers: &Peers, node: NodeId) -> Option<[Option<u64>; 2]> {
+    let request = PeerRequest::Monitor(MonitorCall::Fingerprints);
+    match peer::call(&peers.member, node, &request, INTERVAL).await {
+        Ok(PeerResponse::Monitor(MonitorResponse::Fingerprints(it))) => Some(it),
+        _ => None,
     }
 }

@@ -43,6 +43,7 @@ pub(super) fn copy_failed(error: impl ToString) -> UploadError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Uploaded {
     pub(super) term: Term,
+    pub(super) key: Option<u64>,
     pub(super) checksum: u64,
     pub(super) marker: Option<Marker>,
     /// The size of the file at the destination.

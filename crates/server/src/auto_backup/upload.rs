@@ -104,7 +104,9 @@ impl AutoBackup {
         loop {
             node.report_auto_backup(status.clone());
             sleep(self.interval).await;
-            let uploaded = *self.uploaded.lock().await;
+            // A follower looks at the key too, so that it misses no step of a rotation.
+            let key = self.destination.key_id();
+            let uploaded = self.uploaded.lock().await.filter(|it| it.key == key);
             let result = match node.admin().role() {
                 Role::Leader => Some(self.upload_if_changed(node, uploaded).await),
                 _ => None,
@@ -134,8 +136,8 @@ impl AutoBackup {
         }
     }
 
-    /// Uploads the database if it or the file at the destination has changed. Returns `None` if
-    /// there was nothing to upload.
+    /// Uploads the database if it, the key or the file at the destination has changed. Returns
+    /// `None` if there was nothing to upload.
     async fn upload_if_changed(
         &self,
         node: &Node,
@@ -153,6 +155,7 @@ impl AutoBackup {
         let status = node.status();
         let mut current = Uploaded {
             term,
+            key: self.destination.key_id(),
             checksum: status.sqlite.checksum,
             marker,
             bytes,

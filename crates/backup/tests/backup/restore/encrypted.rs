@@ -4,11 +4,12 @@ use super::*;
 use crate::faulty_store::{Call, Fault, faulty};
 use bytes::Bytes;
 use sqlrep_backup::databases::{Buffers, Need, maintain, resume};
+use sqlrep_backup::rotation::{has_old_key, key_uses};
 use sqlrep_backup::{
     BackupKey, Compactor, Config, Content, Follower, FullBackup, Monitor, Provenance,
     decrypt_if_encrypted, generate_age_key,
 };
-use sqlrep_env::{Entropy, SimulatedEntropy};
+use sqlrep_env::{Entropy, Env, SimulatedEntropy};
 use std::io::Read;
 use std::process::Command;
 
@@ -219,6 +220,76 @@ async fn an_old_key_is_needed_only_for_old_files() {
     assert!(damage.file.is_none() && damage.to_string().contains("another key"));
     backup.snapshot().await;
     backup.assert_complete().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_file_is_reloaded_only_if_it_is_whole_and_has_the_key_in_use() {
+    let (old, new) = (generate_age_key(), generate_age_key());
+    let (directory, both) = (TempDir::new().unwrap(), format!("{new}{old}"));
+    let path = directory.path().join("key");
+    fs::write(&path, &old).unwrap();
+    let watched = BackupKey::watch(&path).unwrap();
+    let store = watched.wrap(open_store(directory.path()));
+    let keyring = store.keyring().unwrap();
+    let encrypts_for = |text: &str| {
+        let file = watched.encrypt(Vec::new()).unwrap().finish().unwrap();
+        assert!(file.starts_with(b"age-encryption.org/v1\n"));
+        decrypt_if_encrypted(&path, &file[..], Some(&key(text))).is_ok()
+    };
+    let write = async |text: &str| {
+        fs::write(&path, text).unwrap();
+        tokio::time::advance(Duration::from_secs(1)).await;
+    };
+    let before = keyring.state();
+    keyring.approve(&before);
+    for (length, cause) in [
+        (0, "no identity"),
+        (100, "is invalid"),
+        (new.len() + 5, "lacks"),
+    ] {
+        write(&both[..length]).await;
+        assert!(keyring.reload_failure().unwrap().contains(cause), "{cause}");
+        assert!(encrypts_for(&old));
+    }
+    write(&both).await;
+    keyring.approve(&before);
+    assert!(keyring.reload_failure().is_none() && encrypts_for(&old));
+    keyring.approve(&keyring.state());
+    assert!(encrypts_for(&new) && !encrypts_for(&old));
+    write(&new).await;
+    assert_eq!(keyring.state().all, [public_key(&new)]);
+}
+
+#[tokio::test]
+async fn a_key_that_no_restore_point_needs_can_be_removed() {
+    let (old, new) = (generate_age_key(), generate_age_key());
+    let mut backup = TestBackup::encrypted(&old).await;
+    backup.use_key(&format!("{new}{old}")).await;
+    let store = backup.store.clone();
+    let needs = async || {
+        let uses = key_uses(&store, Env::real().clock).await.unwrap();
+        assert_eq!(uses[1].key.as_deref(), Some(public_key(&old)));
+        assert_eq!(has_old_key(&*store).await.unwrap(), uses[1].newest > 0);
+        (uses[1].newest > 0, uses[1].earlier > 0)
+    };
+    backup.change(5, &[(1, 9)]).await;
+    assert_eq!(needs().await, (true, true));
+    backup.snapshot().await;
+    assert_eq!(needs().await, (false, true));
+    for file in list_files(&*store).await.unwrap() {
+        if file.id.max == Txid(1) {
+            store.delete(file.id).await.unwrap();
+        }
+    }
+    assert_eq!(needs().await, (false, false));
+
+    // Levels 0 and 1 still have files of the old key.
+    backup.use_key(&new).await;
+    backup.change(5, &[(2, 9)]).await;
+    assert_eq!(compact(&backup.store, Level(1)).await.unwrap(), 2);
+    assert_eq!(compact(&backup.store, Level(2)).await.unwrap(), 1);
+    let restored = backup.restored(Goal::Before(4 * MINUTE_MS + 1)).await;
+    assert_eq!(restored.unwrap().1, backup.states[4]);
 }
 
 #[tokio::test]

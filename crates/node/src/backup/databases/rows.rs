@@ -155,6 +155,11 @@ impl Rows {
         self.is_outdated |= self.writer.set(id, Some(new));
     }
 
+    /// Makes the next call of [`store`](Self::store) add a transaction, even without a change.
+    pub(super) fn mark_outdated(&mut self) {
+        self.is_outdated = true;
+    }
+
     /// Sets the time of a database's next visit.
     pub(super) fn schedule(&mut self, id: DatabaseId, due_ms: Option<i64>) {
         if let Some(row) = self.get(id).cloned() {

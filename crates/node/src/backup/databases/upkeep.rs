@@ -10,7 +10,7 @@ use crate::backup::verify::verify;
 use sqlrep_backup::databases::{
     Buffers, Listed, Need, Upkeep, Upload, database_store, delete_all, maintain,
 };
-use sqlrep_backup::{BackupError, VerifyError};
+use sqlrep_backup::{BackupError, VerifyError, rotation};
 use sqlrep_core::{ClusterId, DatabaseId};
 use sqlrep_env::Capacity;
 use sqlrep_service::{Task, TaskOutcome};
@@ -48,6 +48,10 @@ pub(super) struct Jobs {
     census: Census,
     /// The number of the last period in which a verification was considered.
     verified: i64,
+    /// The target of the rotation for which visits were scheduled.
+    key: Option<String>,
+    /// The busy databases whose jobs began before that, and may have missed the new key.
+    revisit: BTreeSet<DatabaseId>,
 }
 
 impl Jobs {
@@ -61,6 +65,8 @@ impl Jobs {
             running: JoinSet::new(),
             busy: BTreeSet::new(),
             census: Census::new(),
+            key: None,
+            revisit: BTreeSet::new(),
         }
     }
 
@@ -68,6 +74,7 @@ impl Jobs {
     pub(super) fn start(&mut self, rows: &mut Rows) {
         self.census.poll(&self.manager, rows);
         let now_ms = self.manager.now_ms();
+        self.follow_key(rows, now_ms);
         while let Some(row) = self.next_due(rows, now_ms) {
             let levels = &self.manager.backup.levels;
             let keep_ms = i64::try_from(levels.keep.as_millis()).unwrap_or(i64::MAX);
@@ -84,6 +91,19 @@ impl Jobs {
         if let Some(row) = self.next_to_verify(rows, now_ms / VERIFY_EVERY_MS) {
             self.spawn(row, verify_twice);
         }
+    }
+
+    /// Schedules a visit of every database for a new key. A new leader does so too, because it
+    /// can't know how far its predecessor has come.
+    fn follow_key(&mut self, rows: &mut Rows, now_ms: i64) {
+        let key = rotation::target(&*self.manager.backup.store);
+        if key.is_some() && key != self.key {
+            for id in Vec::from_iter(rows.writer.manifest().databases.keys().copied()) {
+                rows.schedule(id, Some(now_ms));
+            }
+            self.revisit.clone_from(&self.busy);
+        }
+        self.key = key;
     }
 
     fn next_due(&self, rows: &Rows, now_ms: i64) -> Option<Listed> {
@@ -172,6 +192,9 @@ impl Jobs {
                 upkeep.need
             }
         };
+        if self.revisit.remove(&id) {
+            rows.schedule(id, Some(now_ms));
+        }
         let first = match need {
             Need::Nothing => return,
             Need::Snapshot => u64::MAX,

@@ -7,7 +7,7 @@ use crate::backup::history::History;
 use crate::backup::manager::BackupManager;
 use crate::backup::tenant_tracker::TenantView;
 use sqlrep_backup::databases::{Buffers, Upload, database_store, find_damage, resume};
-use sqlrep_backup::{BackupError, Damage, Provenance, Stamp, Txid, Writer, losses};
+use sqlrep_backup::{BackupError, Damage, Provenance, Stamp, Txid, Writer, losses, rotation};
 use sqlrep_core::{ClusterId, DatabaseId, ReadLevel};
 use std::sync::Arc;
 
@@ -165,6 +165,13 @@ impl TenantBackup {
     /// Stores a periodic snapshot, while uploads continue. Returns `None` if the snapshot would
     /// have to start a new chain, which only an upload may do.
     pub(super) async fn snapshot(&self) -> Result<Option<Upload>, BackupError> {
+        let (manager, listed) = (&self.manager, self.listed.map(|it| it.stamp.index));
+        if rotation::target(&*manager.backup.store).is_some()
+            && listed == Some(manager.applied_index())
+        {
+            // The snapshot must not share its TXID with a file of the old key.
+            confirm_leadership(&manager.member, ReadLevel::Strong).await?;
+        }
         // The database isn't pinned during the wait.
         let bytes = self.view()?.bytes_since(None);
         let _memory = self.buffers.reserve(bytes).await;

@@ -7,6 +7,7 @@ use super::upkeep::Jobs;
 use super::upload::{Raft, TenantBackup, task_failed};
 use crate::backup::authority::confirm_leadership;
 use crate::backup::manager::BackupManager;
+use crate::backup::rotation::Rotation;
 use crate::backup::status::Progress;
 use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
 use sqlrep_backup::databases::{Buffers, ManifestWriter, Upload};
@@ -166,6 +167,7 @@ impl Uploader {
         let mut compactor = self
             .manager
             .compactor(self.rows.writer.destination().clone());
+        let mut rotation = Rotation::default();
         let (mut wakeup, mut began) = (Wakeup::Collect, Instant::now());
         loop {
             if !self.manager.is_trusted() {
@@ -186,6 +188,12 @@ impl Uploader {
                 );
             }
             self.jobs.start(&mut self.rows);
+            let manifest = &**self.rows.writer.destination();
+            if !compactor.is_busy() && rotation.needs_snapshot(manifest).await {
+                self.rows.mark_outdated();
+                further.report(self.store_manifest().await?);
+                compactor.begin_snapshot(self.rows.writer.snapshot());
+            }
             self.maintain_manifest(&mut compactor, further).await?;
             wakeup = self.wait(began).await?;
         }
