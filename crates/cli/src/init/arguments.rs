@@ -98,6 +98,30 @@ pub(super) enum Renewal {
     },
     /// Refresh cluster-secret from this machine's keys, users file and configuration
     Secret(Place),
+    /// Show which keys the backup needs, or rotate them. A running node reloads its keys
+    BackupKey {
+        #[command(flatten)]
+        change: KeyChange,
+
+        #[command(flatten)]
+        place: Place,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+#[group(multiple = false)]
+pub(super) struct KeyChange {
+    /// Add a new key, which encrypts once the other voters have it. Use it on one machine
+    #[arg(long)]
+    pub(super) new: bool,
+
+    /// Add the keys in that machine's cluster-secret, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    pub(super) from: Option<PathBuf>,
+
+    /// Remove the old keys that no restore point of the continuous backup needs
+    #[arg(long)]
+    pub(super) prune: bool,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -109,6 +133,14 @@ pub(super) struct Place {
     /// The file cluster-secret, which is updated. Default: the one in --dir
     #[arg(long, value_name = "FILE")]
     pub(super) secret: Option<PathBuf>,
+}
+
+impl Place {
+    pub(super) fn secret_file(&self) -> PathBuf {
+        self.secret
+            .clone()
+            .unwrap_or_else(|| self.dir.join(super::SECRET))
+    }
 }
 
 impl InitArguments {

@@ -36,6 +36,10 @@ fn params(
     env: &Env,
 ) -> Result<CertificateParams, String> {
     let mut params = CertificateParams::new(hosts).map_err(failed)?;
+    // The default follows from the key, which a renewal keeps. Firefox rejects a repeated number.
+    let mut serial = vec![0; 16];
+    env.entropy.fill(&mut serial);
+    params.serial_number = Some(serial.into());
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(env.clock.wall().0);

@@ -4,9 +4,12 @@ use super::config::{absolute, read_file};
 use crate::node::{FirstStart, FormError};
 use crate::replicas::variable;
 use crate::terminal;
+use sqlrep_backup::rotation::{self, KeyUse};
 use sqlrep_backup::{BackupError, BackupKey, Destination, Provenance, list_files};
+use sqlrep_env::Env;
 use std::path::Path;
 use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
 
 /// The variables of the systemd service.
 const SERVICE_VARIABLES: &str = "/etc/sqlrep.env";
@@ -35,20 +38,7 @@ pub(super) fn check(
         (FirstStart::Form, Some(url)) => (url, false),
         _ => return Ok(()),
     };
-    let has_file = is_service && Path::new(SERVICE_VARIABLES).exists();
-    let file = has_file
-        .then(|| read_file(SERVICE_VARIABLES))
-        .transpose()?
-        .unwrap_or_default();
-    let lookup = |name: &str| {
-        let value = file
-            .lines()
-            .rev()
-            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
-        value
-            .map(|it| it.trim_matches(['"', '\'']).to_owned())
-            .or_else(|| variable(name))
-    };
+    let lookup = variables(is_service)?;
     let inspect = async {
         let key = key.map(|key| BackupKey::parse(key, "")).transpose()?;
         let store = Destination::parse(url, &lookup)?
@@ -64,11 +54,7 @@ pub(super) fn check(
             _ => Ok(()),
         })
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|error| error.to_string())?;
-    let why = match runtime.block_on(async { tokio::time::timeout(WAIT_MAX, inspect).await }) {
+    let why = match runtime()?.block_on(async { tokio::time::timeout(WAIT_MAX, inspect).await }) {
         Ok(Ok(result)) => return result,
         Ok(Err(error @ BackupError::Key { .. })) => return Err(error.to_string()),
         Ok(Err(error)) => error.to_string(),
@@ -78,4 +64,40 @@ pub(super) fn check(
         "warning: failed to read the backup's destination, which the node needs for its first start: {why}\n"
     ));
     Ok(())
+}
+
+/// Returns what the backup at `url` needs each of the identities in `keys` for.
+pub(super) fn key_uses(url: &str, keys: &str, is_service: bool) -> Result<Vec<KeyUse>, String> {
+    let lookup = variables(is_service)?;
+    let uses = runtime()?.block_on(async {
+        let key = BackupKey::parse(keys, "")?;
+        let store = Destination::parse(url, &lookup)?
+            .with_key(Some(&key))
+            .open()?;
+        rotation::key_uses(&store, Env::real().clock).await
+    });
+    uses.map_err(|error| error.to_string())
+}
+
+/// Returns a function that looks up the node's environment variables.
+fn variables(is_service: bool) -> Result<impl Fn(&str) -> Option<String>, String> {
+    let has_file = is_service && Path::new(SERVICE_VARIABLES).exists();
+    let file = has_file
+        .then(|| read_file(SERVICE_VARIABLES))
+        .transpose()?
+        .unwrap_or_default();
+    Ok(move |name: &str| {
+        let value = file
+            .lines()
+            .rev()
+            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
+        value
+            .map(|it| it.trim_matches(['"', '\'']).to_owned())
+            .or_else(|| variable(name))
+    })
+}
+
+fn runtime() -> Result<Runtime, String> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| error.to_string())
 }

@@ -8,11 +8,14 @@
 mod addresses;
 mod arguments;
 mod authority;
+mod compare;
 mod config;
 mod destination;
 mod directories;
 mod files;
+mod identities;
 mod renew;
+mod rotate;
 mod secret;
 
 pub(crate) use arguments::InitArguments;
@@ -22,6 +25,7 @@ use crate::exit::Exit;
 use crate::node::FirstStart;
 use crate::replicas::read_key;
 use crate::{profile, terminal};
+use arguments::Renewal;
 use config::{CONFIG, Config, absolute, read_file};
 use directories::Directories;
 use files::{File, Reader};
@@ -39,7 +43,9 @@ const ADMIN: &str = "admin";
 
 pub(crate) fn run(arguments: &InitArguments) -> Exit {
     terminal::print_result(match &arguments.renewal {
-        Some(renewal) => renew::run(renewal),
+        Some(Renewal::Certificate { name, days, place }) => renew::run(place, Some((name, *days))),
+        Some(Renewal::Secret(place)) => renew::run(place, None),
+        Some(Renewal::BackupKey { change, place }) => rotate::run(change, place),
         None if arguments.dir.join(CONFIG).exists() => resume(arguments),
         None => init(arguments),
     })
@@ -118,7 +124,10 @@ fn resume(arguments: &InitArguments) -> Result<String, String> {
         || given
             .iter()
             .any(|(name, it)| it.is_some() && it.as_deref() != config.get(name))
-        || other_key.is_some_and(|other| Some(other) != key)
+        || other_key.is_some_and(|other| {
+            !key.as_ref()
+                .is_some_and(|key| identities::begins_with(key, &other))
+        })
         || !arguments
             .name
             .iter()
@@ -131,13 +140,16 @@ fn resume(arguments: &InitArguments) -> Result<String, String> {
             arguments.dir.join(CONFIG).display()
         ));
     }
+    if let Some(secret) = secret {
+        compare::check(&apply_flags(secret, arguments)?, &config, &arguments.dir)?;
+    }
     destination::check(&first, None, key.as_deref(), arguments.is_service())?;
     instruct(&Directories::of(arguments, &config)?, &first)?;
     next_steps(arguments, &config, Vec::new())
 }
 
 fn choose_secret(arguments: &InitArguments, http: &Address) -> Result<ClusterSecret, String> {
-    let mut secret = match &arguments.secret {
+    let secret = match &arguments.secret {
         Some(file) => ClusterSecret::read(file)?,
         None if !arguments.join.is_empty() => return Err("--join needs --secret".to_owned()),
         None if arguments.restore.is_some()
@@ -147,6 +159,14 @@ fn choose_secret(arguments: &InitArguments, http: &Address) -> Result<ClusterSec
         }
         None => ClusterSecret::generate(&Env::real(), format!("https://{http}"))?,
     };
+    apply_flags(secret, arguments)
+}
+
+fn apply_flags(
+    mut secret: ClusterSecret,
+    arguments: &InitArguments,
+) -> Result<ClusterSecret, String> {
+    let saved_keys = secret.backup_key().unwrap_or_default().to_owned();
     secret.names.extend(arguments.name.iter().cloned());
     if let Some(mode) = arguments.mode() {
         secret.config.insert("mode".to_owned(), mode.into());
@@ -164,7 +184,7 @@ fn choose_secret(arguments: &InitArguments, http: &Address) -> Result<ClusterSec
             .backup
             .as_mut()
             .ok_or("--backup-key needs --backup")?
-            .key = read_file(file)?;
+            .key = identities::merge(&read_file(file)?, &saved_keys);
     }
     Ok(secret)
 }
@@ -225,11 +245,6 @@ fn all_files(secret: &ClusterSecret, config: &Config, http: &Address) -> Result<
     let certificate = secret
         .authority
         .issue(&names, &key, authority::NODE_DAYS, &Env::real())?;
-    let users = json!([
-        { "username": ADMIN, "password": secret.password_hash, "perms": ["all"] },
-        { "username": "*", "perms": ["ready"] },
-    ]);
-    let users = secret.users.clone().unwrap_or_else(|| format!("{users:#}"));
     let profile = client_profile(format!("https://{http}"), &secret.first);
     let file = |name, reader, text| File { name, reader, text };
     let mut all = vec![
@@ -244,7 +259,7 @@ fn all_files(secret: &ClusterSecret, config: &Config, http: &Address) -> Result<
         file("cert.pem", Reader::Node, certificate),
         file("key.pem", Reader::Node, key),
         file("node-secret", Reader::Node, secret.node_secret.clone()),
-        file("users.json", Reader::Node, users),
+        file("users.json", Reader::Node, secret.users_file()),
     ];
     all.extend(
         secret

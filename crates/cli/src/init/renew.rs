@@ -1,9 +1,9 @@
 //! `sqlrep init certificate` and `sqlrep init secret`, which update a configured machine.
 
-use super::arguments::{Place, Renewal};
+use super::arguments::Place;
 use super::config::{Config, read_file};
 use super::secret::{Backup, ClusterSecret};
-use super::{AUTHORITY, PASSWORD, SECRET, files};
+use super::{AUTHORITY, PASSWORD, SECRET, files, identities};
 use crate::address::Address;
 use sqlrep_access::{Acceptor, Credentials, Identity, Users};
 use sqlrep_backup::BackupKey;
@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// The keys of the configuration that must be equal on all machines, and that the cluster can't
 /// tell a new one. A leader with a shorter retention, for example, would delete restore points.
-const SHARED_KEYS: [&str; 11] = [
+pub(super) const SHARED_KEYS: [&str; 11] = [
     "backup-interval",
     "backup-proof-interval",
     "backup-retention",
@@ -26,27 +26,20 @@ const SHARED_KEYS: [&str; 11] = [
     "setting",
 ];
 
-pub(super) fn run(renewal: &Renewal) -> Result<String, String> {
-    let (Renewal::Certificate { place, .. } | Renewal::Secret(place)) = renewal;
-    let Place { dir, secret: file } = place;
-    let (config, file) = (Config::read(dir)?, file.clone().unwrap_or(dir.join(SECRET)));
-    if !file.is_file() {
-        return Err(format!(
-            "{} isn't a file; pass the saved {SECRET} in --secret",
-            file.display()
-        ));
-    }
-    let mut secret = read_own_secret(&file, dir)?;
+/// Refreshes the secret, or issues a `certificate` with further names and a lifetime in days.
+pub(super) fn run(place: &Place, certificate: Option<(&[String], u32)>) -> Result<String, String> {
+    let (dir, file) = (&place.dir, place.secret_file());
+    let (config, mut secret) = (Config::read(dir)?, read_saved_secret(place)?);
     let (before, mut text) = (secret.encode(), String::new());
-    match renewal {
-        Renewal::Secret(_) => refresh(&mut secret, &config, dir)?,
-        Renewal::Certificate { name, days, .. } => {
+    match certificate {
+        None => refresh(&mut secret, &config, dir)?,
+        Some((name, days)) => {
             secret.names.extend(name.iter().cloned());
             // The operator will save this file, which may be older than a rotation.
             if secret.encode() != before {
                 refresh(&mut secret, &config, dir)?;
             }
-            text = issue(&secret, &config, dir, *days)?;
+            text = issue(&secret, &config, dir, days)?;
         }
     }
     if secret.encode() == before {
@@ -59,14 +52,28 @@ pub(super) fn run(renewal: &Renewal) -> Result<String, String> {
     ))
 }
 
+/// Reads the secret that a command updates.
+pub(super) fn read_saved_secret(place: &Place) -> Result<ClusterSecret, String> {
+    let file = place.secret_file();
+    if !file.is_file() {
+        return Err(format!(
+            "{} isn't a file; pass the saved {SECRET} in --secret",
+            file.display()
+        ));
+    }
+    read_own_secret(&file, &place.dir)
+}
+
 /// Reads the secret of the cluster that `directory` was set up for.
 pub(super) fn read_own_secret(file: &Path, directory: &Path) -> Result<ClusterSecret, String> {
     let secret = ClusterSecret::read(file)?;
     match read_file(directory.join(AUTHORITY))?.contains(secret.authority.certificate.trim()) {
         true => Ok(secret),
         false => Err(format!(
-            "{} was set up for another cluster than that of --secret; move its files away first",
-            directory.display()
+            "{} was set up for another cluster than that of {}: {AUTHORITY} differs. Use this \
+             cluster's secret, or move the directory's files away first",
+            directory.display(),
+            file.display()
         )),
     }
 }
@@ -105,7 +112,11 @@ fn issue(
 }
 
 /// Validates each file, because a damaged secret would show only after the cluster is lost.
-fn refresh(secret: &mut ClusterSecret, config: &Config, directory: &Path) -> Result<(), String> {
+pub(super) fn refresh(
+    secret: &mut ClusterSecret,
+    config: &Config,
+    directory: &Path,
+) -> Result<(), String> {
     let (nodes, users) = (config.require("node-secret")?, config.require("auth")?);
     Acceptor::new(Identity::Secret(nodes.into()), None).map_err(|error| error.to_string())?;
     (secret.node_secret, secret.users) = (read_file(nodes)?, Some(read_file(users)?));
@@ -133,12 +144,35 @@ fn refresh(secret: &mut ClusterSecret, config: &Config, directory: &Path) -> Res
     }
     // Without either, the secret keeps the way to the last backup.
     if key.or(config.get("backup")).is_some() {
+        let keys = match (key, secret.backup_key()) {
+            // This machine may have missed a rotation, and the secret may be a key's last copy.
+            (Some(key), saved) => identities::combine(&read_file(key)?, saved.unwrap_or_default()),
+            (None, None) => String::new(),
+            // With the key, a new machine would reject the backup, which isn't encrypted.
+            (None, Some(saved)) => {
+                keep_unused_keys(saved, directory)?;
+                String::new()
+            }
+        };
         secret.backup = Some(Backup {
             url: config.get("backup").unwrap_or_default().to_owned(),
-            key: key.map(read_file).transpose()?.unwrap_or_default(),
+            key: keys,
         });
     }
     secret.config = config.0.clone();
     secret.config.retain(|key, _| SHARED_KEYS.contains(&key));
+    Ok(())
+}
+
+/// Leaves keys that the configuration no longer names in the file that `sqlrep init` gave them.
+fn keep_unused_keys(keys: &str, directory: &Path) -> Result<(), String> {
+    let file = directory.join("backup-key");
+    let own = file.exists().then(|| read_file(&file)).transpose()?;
+    files::replace(&file, &identities::merge(&own.unwrap_or_default(), keys))?;
+    crate::terminal::note(&format!(
+        "warning: the configuration has no backup-key, so {SECRET} no longer has one; save {} for \
+         the earlier backups\n",
+        file.display()
+    ));
     Ok(())
 }

@@ -71,6 +71,15 @@ impl ClusterSecret {
         Some(&*self.backup.as_ref()?.key).filter(|it| !it.is_empty())
     }
 
+    /// Returns the text of the users file.
+    pub(super) fn users_file(&self) -> String {
+        let users = serde_json::json!([
+            { "username": super::ADMIN, "password": self.password_hash, "perms": ["all"] },
+            { "username": "*", "perms": ["ready"] },
+        ]);
+        self.users.clone().unwrap_or_else(|| format!("{users:#}"))
+    }
+
     pub(super) fn encode(&self) -> String {
         let json = serde_json::to_vec(self).expect("strings serialize to JSON");
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(json))

@@ -2,6 +2,7 @@
 
 mod machines;
 mod restores;
+mod secrets;
 mod users;
 
 use crate::command::{BINARY, Run, TEST_ENVIRONMENT, run};
