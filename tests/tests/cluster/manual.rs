@@ -291,6 +291,7 @@ test_pages! {
     production_guide_runs_from_start_to_end: "docs/operating/production.md", [];
     deployment_examples_match: "docs/operating/deployment.md", [];
     security_examples_match: "docs/operating/security.md", [];
+    a_leaked_secret_is_replaced: "docs/operating/leaked-secret.md", [];
     a_clusters_life_runs_from_start_to_end: "docs/operating/rehearsal.md", [];
     monitoring_examples_match: "docs/operating/monitoring.md", ["page"];
     maintenance_examples_match: "docs/operating/maintenance.md", ["page"];
@@ -299,6 +300,7 @@ test_pages! {
     restore_examples_match: "docs/backups/restore.md", [];
     provider_examples_match: "docs/backups/providers.md", [];
     encryption_examples_match: "docs/backups/encryption.md", [];
+    a_key_rotation_runs_from_start_to_end: "docs/backups/rotation.md", [];
     standalone_backup_examples_match: "docs/backups/standalone.md", [];
     dqlite_guide_runs_from_start_to_end: "docs/migrating/dqlite.md", [];
     litefs_guide_runs_from_start_to_end: "docs/migrating/litefs.md", [];
