@@ -43,7 +43,9 @@ const ADMIN: &str = "admin";
 
 pub(crate) fn run(arguments: &InitArguments) -> Exit {
     terminal::print_result(match &arguments.renewal {
-        Some(Renewal::Certificate { name, days, place }) => renew::run(place, Some((name, *days))),
+        Some(Renewal::Certificate { name, days, place }) => {
+            renew::run(place, Some((&name[..], *days)))
+        }
         Some(Renewal::Secret(place)) => renew::run(place, None),
         Some(Renewal::BackupKey { change, place }) => rotate::run(change, place),
         None if arguments.dir.join(CONFIG).exists() => resume(arguments),

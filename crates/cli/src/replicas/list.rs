@@ -98,7 +98,13 @@ pub(super) fn table(files: &[StoredFile]) -> String {
 }
 
 fn key_objects(uses: &[KeyUse]) -> Value {
-    let object = |row: &KeyUse| json!({"key": row.key, "newest_files": row.newest, "earlier_files": row.earlier});
+    let object = |row: &KeyUse| {
+        json!({
+            "key": row.key,
+            "newest_files": row.newest,
+            "earlier_files": row.earlier,
+        })
+    };
     uses.iter().map(object).collect()
 }
 
