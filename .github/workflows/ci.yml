@@ -58,6 +58,7 @@ jobs:
           - e2e
           - clients console litestream apps dqlite drivers replicas django
           - packages
+          - migrations
           - pods
           - upgrade
           - planted
@@ -65,8 +66,8 @@ jobs:
           - install embedding install-git
     container:
       image: rust:1.95.0-trixie
-      # `e2e` and `packages` mount FUSE file systems, and `pods` creates network namespaces.
-      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'pods') && '--privileged' || '' }}
+      # `e2e`, `packages` and `migrations` use FUSE, and `pods` creates network namespaces.
+      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations' || matrix.suites == 'pods') && '--privileged' || '' }}
     env:
       CARGO_INCREMENTAL: "0"
     steps:

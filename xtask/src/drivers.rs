@@ -61,7 +61,7 @@ const JAVASCRIPT_TESTS: [ClientTest; 6] = [
 const GO_TEST: ClientTest = ("libsql-client-go", "test_libsql_client_go.go");
 
 /// The Go driver has no releases. This version is its main branch as of May 2026.
-const GO: &str = "module client
+pub(crate) const GO: &str = "module client
 
 go 1.21
 
@@ -70,7 +70,7 @@ require github.com/tursodatabase/libsql-client-go v0.0.0-20260528064733-9d5d30a2
 
 /// The additional requirements of the GORM test. Without cgo, GORM's SQLite dialect is built
 /// without SQLite itself.
-const GORM: &str = "require gorm.io/driver/sqlite v1.6.0
+pub(crate) const GORM: &str = "require gorm.io/driver/sqlite v1.6.0
 require gorm.io/gorm v1.31.2
 ";
 

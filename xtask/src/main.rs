@@ -27,6 +27,7 @@ mod features;
 mod install;
 mod layers;
 mod licences;
+mod migrations;
 mod modules;
 mod peers;
 mod planted;
@@ -80,6 +81,8 @@ Tests:
   embedding               run the crates' READMEs and their clusters outside the workspace
   clients                 test rqlite's client libraries
   drivers                 test libSQL's drivers
+  migrations [--program BINARY] [TOOL...]
+                          compare migration tools on sqlrep and on an ordinary file
   dqlite                  run the test suites of dqlite's clients
   replicas [--measure]    test interoperability with Litestream, or compare speed with it
   replicas --local        the same test without the emulators of storage services
@@ -125,6 +128,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["e2e" | "stories"] => e2e::run(&Tree::read()),
         ["clients"] => clients::run(&Tree::read()),
         ["drivers"] => drivers::run(&Tree::read()),
+        ["migrations", ref words @ ..] => migrations::run(&Tree::read(), words),
         ["dqlite"] => dqlite::run(&Tree::read()),
         ["replicas"] => replicas::run(&Tree::read(), Scope::All),
         ["replicas", "--local"] => replicas::run(&Tree::read(), Scope::Local),

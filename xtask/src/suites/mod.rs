@@ -179,6 +179,7 @@ const SUITES: &[Suite] = &[
             "crates/http-api/src/monitoring/",
             "biome.json",
             "tests/console/",
+            "tests/migrations/",
             "xtask/src/console",
             "xtask/src/docs/copy.js",
         ]])
@@ -234,6 +235,21 @@ const SUITES: &[Suite] = &[
            command -v micromamba"#,
         )
         .watches(&[MOUNTS, &["crates/fuse/src/"]]),
+    Suite::new("migrations", "cargo xtask migrations")
+        .requires("root and FUSE", r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ]"#)
+        .watches(&[
+            MOUNTS,
+            SERVICE,
+            SQL,
+            &[
+                "crates/connection/src/",
+                "crates/fuse/src/",
+                "crates/hrana/src/",
+                "tests/migrations/",
+                "xtask/src/drivers",
+                "xtask/src/migrations",
+            ],
+        ]),
     Suite::new("pods", "cargo xtask pods")
         .requires(
             "root and Rust's musl target",
