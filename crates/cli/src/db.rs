@@ -100,7 +100,7 @@ enum Action {
         #[arg(long, value_name = "SIZE")]
         max_size: Option<Size>,
     },
-    /// Run a SQL script once on each database, in a transaction that checks and sets user_version
+    /// Apply the migrations that a database lacks, from a directory of SQL scripts or one script
     Migrate(MigrateArguments),
     /// Rename a database. Its open transactions are rolled back
     Rename {

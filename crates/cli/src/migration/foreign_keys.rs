@@ -6,6 +6,16 @@
 use sqlrep_lexer::{tokens, unquote};
 use std::collections::BTreeSet;
 
+/// What happens if a migration leaves new violations.
+pub(super) enum Check {
+    /// SQLite enforces the keys, or no statement can violate them.
+    Needless,
+    /// The keys were off anyway.
+    Warn,
+    /// This command has turned the keys off.
+    Fail,
+}
+
 #[derive(Default)]
 pub(super) struct ForeignKeys {
     /// What the script's last pragma asked for.
@@ -13,9 +23,12 @@ pub(super) struct ForeignKeys {
     needs_off: bool,
     needs_on: bool,
     dropped: BTreeSet<String>,
+    /// The new names of renamed tables.
+    renamed: BTreeSet<String>,
     /// The first line that may rely on an action such as ON DELETE CASCADE.
     relies_on_actions: Option<u64>,
-    relies_on_checks: bool,
+    /// The values of `requested` at the statements that can leave a row without its parent.
+    risks: BTreeSet<Option<bool>>,
 }
 
 impl ForeignKeys {
@@ -35,14 +48,29 @@ impl ForeignKeys {
         self.needs_on |= is_on;
         self.needs_off |= self.requested == Some(false);
         let overwrites = |word: &str| ["replace", "update"].contains(&&*word.to_ascii_lowercase());
-        match Vec::from_iter(head.iter().map(String::as_str))[..] {
+        let head = Vec::from_iter(head.iter().map(String::as_str));
+        let is_risky = match head[..] {
+            ["drop", kind, ..] => kind == "table",
+            [
+                "create" | "select" | "analyze" | "reindex" | "savepoint" | "release",
+                ..,
+            ] => false,
+            ["alter", ..] => tokens(sql).any(|word| word.eq_ignore_ascii_case("references")),
+            _ => true,
+        };
+        self.risks.extend(is_risky.then_some(self.requested));
+        match head[..] {
             ["drop", "table", .., name] => {
+                // Some rebuilds rename the old table first, and the children's keys follow it.
+                self.needs_off |= self.renamed.contains(name);
                 self.dropped.insert(name.to_owned());
             }
-            ["create", "table", .., name] | ["alter", "table", .., "rename", "to", name] => {
+            ["create", "table", .., name] => self.needs_off |= self.dropped.contains(name),
+            ["alter", "table", .., "rename", "to", name] => {
                 self.needs_off |= self.dropped.contains(name);
+                self.renamed.insert(name.to_owned());
             }
-            ["insert", ..] if !tokens(sql).any(overwrites) => self.relies_on_checks |= is_on,
+            ["insert", ..] if !tokens(sql).any(overwrites) => {}
             ["insert" | "replace" | "update" | "delete" | "with", ..] if is_on => {
                 self.relies_on_actions.get_or_insert(line);
             }
@@ -50,20 +78,34 @@ impl ForeignKeys {
         }
     }
 
-    /// Returns `None` if the cluster's setting applies.
-    pub(super) fn setting(&self) -> Result<Option<&'static str>, String> {
+    pub(super) fn validate(&self) -> Result<(), String> {
         match (self.needs_off, self.relies_on_actions) {
             (true, Some(line)) => Err(format!(
                 "line {line}: this statement needs foreign keys on, but other statements need \
                  them off; move it to a migration of its own"
             )),
-            (true, None) => Ok(Some("OFF")),
-            (false, _) => Ok(self.needs_on.then_some("ON")),
+            _ => Ok(()),
         }
     }
 
-    /// Returns whether the script inserts rows without the enforcement that it asked for.
-    pub(super) const fn needs_final_check(&self) -> bool {
-        self.needs_off && self.relies_on_checks
+    /// Returns `None` if the cluster's setting applies.
+    pub(super) fn setting(&self) -> Option<bool> {
+        (self.needs_off || self.needs_on).then_some(!self.needs_off)
+    }
+
+    pub(super) fn may_be_violated(&self) -> bool {
+        !self.risks.is_empty() && self.setting() != Some(true)
+    }
+
+    /// Chooses the check of a script that [may violate](Self::may_be_violated) a key, given whether
+    /// the cluster `enforces` foreign keys.
+    pub(super) fn check(&self, enforces: bool) -> Check {
+        if self.setting().unwrap_or(enforces) {
+            Check::Needless
+        } else if self.risks.iter().any(|it| it.unwrap_or(enforces)) {
+            Check::Fail
+        } else {
+            Check::Warn
+        }
     }
 }

@@ -1,40 +1,52 @@
-//! `sqlrep db migrate`: runs a script on the databases that have the version before it.
+//! `sqlrep db migrate`: runs a script, or a directory of scripts, once on each database.
 //!
-//! One request checks `user_version`, runs the script and sets the version. Repeating it is
+//! One request checks the database's progress, runs a script and records it. Repeating it is
 //! therefore safe, and an interrupted client leaves no transaction open.
 
+mod database;
 mod foreign_keys;
+mod history;
+mod layout;
 mod steps;
+#[cfg(test)]
+mod tests;
+mod text;
+mod transaction;
+mod version;
+mod violations;
 
-use crate::client::{Client, ClientError, check_status};
-use crate::each::{Done, Each, exit_code};
+use crate::client::Client;
+use crate::each::{Each, exit_code};
 use crate::exit::Exit;
 use crate::remote::DatabaseAddress;
 use crate::terminal;
 use clap::Args;
-use serde_json::{Value, json};
-use sqlrep_env::{Clock, Lock, Moment, SystemClock};
+use database::{Remote, Retries};
+use history::History;
 use std::path::PathBuf;
-use std::time::Duration;
-use steps::{Step, Versions};
-
-/// The time without any success after which requests aren't repeated. It outlasts an election.
-const RETRY_MAX: Duration = Duration::from_secs(30);
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+use version::Versioned;
 
 /// Flags of `sqlrep db migrate`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct MigrateArguments {
-    /// SQL script
-    file: PathBuf,
+    /// Directory of numbered SQL scripts, or one script
+    path: PathBuf,
 
-    /// The user_version that the script leads to. A database that has reached it is skipped
+    /// For a database that has tables but no record of migrations: the name or number of the last
+    /// migration that it already has, or "none"
+    #[arg(long, value_name = "MIGRATION", conflicts_with = "to_version")]
+    baseline: Option<String>,
+
+    /// Show which migrations would run, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+
+    /// For one script: the user_version that it leads to. A database that has reached it is skipped
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
-    to_version: i32,
+    to_version: Option<i32>,
 
     /// The user_version that the script needs. Default: the one before --to-version
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", requires = "to_version")]
     from_version: Option<i32>,
 
     /// Print a line of JSON for each database. Default: text
@@ -48,34 +60,36 @@ pub(crate) struct MigrateArguments {
     each: Each,
 }
 
-/// Why an attempt has failed.
-enum Failure {
-    Final(String),
-    Transient(String),
-}
-
-struct Migration {
-    versions: Versions,
-    steps: Vec<Step>,
-    clock: SystemClock,
-    /// The first transient failure since any database had a result. All databases share it, so
-    /// that they don't each wait for a cluster that is down.
-    failing_since: Lock<Option<Moment>>,
+enum Source {
+    Script(Versioned),
+    Directory(History),
 }
 
 pub(crate) fn run(arguments: &MigrateArguments) -> Result<Exit, Exit> {
-    let migration = Migration::read(arguments).map_err(|why| {
-        terminal::error(why);
+    let source = read(arguments).map_err(|why| {
+        terminal::error(format_args!("{}: {why}", arguments.path.display()));
         Exit::Usage
     })?;
+    let retries = &Retries::new();
+    let migrate = |client: &Client, name: Option<&str>| {
+        let database = Remote {
+            client,
+            retries,
+            name,
+        };
+        match &source {
+            Source::Script(script) => script.run(&database, arguments.dry_run),
+            Source::Directory(history) => history.run(&database, arguments.dry_run),
+        }
+    };
     let client = arguments.node.client()?.unlimited();
     if arguments.each.is_given() {
         let selection = arguments.each.select(client);
         return Ok(exit_code(selection.and_then(|all| {
-            all.run_and_print(arguments.json, |client, _| migration.run(client))
+            all.run_and_print(arguments.json, |client, name| migrate(client, Some(name)))
         })));
     }
-    Ok(terminal::print_result(migration.run(&client).map(
+    Ok(terminal::print_result(migrate(&client, None).map(
         |done| match arguments.json {
             true => format!("{}\n", done.json),
             false => format!("{}\n", done.text),
@@ -83,123 +97,27 @@ pub(crate) fn run(arguments: &MigrateArguments) -> Result<Exit, Exit> {
     )))
 }
 
-impl Migration {
-    fn read(arguments: &MigrateArguments) -> Result<Self, String> {
-        let (to, path) = (arguments.to_version, &arguments.file);
-        let versions = Versions {
-            from: arguments.from_version.unwrap_or(to - 1),
-            to,
-        };
-        if versions.from >= to {
-            return Err("--from-version must be lower than --to-version".to_owned());
+fn read(arguments: &MigrateArguments) -> Result<Source, String> {
+    let path = &arguments.path;
+    let metadata = path.metadata().map_err(|error| error.to_string())?;
+    match (
+        metadata.is_dir(),
+        arguments.to_version,
+        arguments.from_version,
+    ) {
+        (true, None, None) => {
+            History::read(path, arguments.baseline.as_deref()).map(Source::Directory)
         }
-        let file = std::fs::read(path).map_err(|error| error.to_string());
-        let steps = file.and_then(|file| steps::read(&file, versions));
-        Ok(Self {
-            versions,
-            steps: steps.map_err(|why| format!("{}: {why}", path.display()))?,
-            clock: SystemClock::start(),
-            failing_since: Lock::default(),
-        })
-    }
-
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "the command never runs in a simulation"
-    )]
-    fn run(&self, client: &Client) -> Result<Done, String> {
-        loop {
-            let result = match self.attempt(client) {
-                Ok(done) => Ok(done),
-                Err(Failure::Final(why)) => Err(why),
-                Err(Failure::Transient(why)) => {
-                    let now = self.clock.now();
-                    if now.since(*self.failing_since.lock().get_or_insert(now)) >= RETRY_MAX {
-                        return Err(format!("{why}; it is safe to run this command again"));
-                    }
-                    std::thread::sleep(RETRY_INTERVAL);
-                    continue;
-                }
-            };
-            *self.failing_since.lock() = None;
-            return result;
+        (true, ..) => Err("a directory takes neither --to-version nor --from-version".to_owned()),
+        (false, None, _) => {
+            Err("pass --to-version with one script, or name a directory".to_owned())
         }
-    }
-
-    fn attempt(&self, client: &Client) -> Result<Done, Failure> {
-        let statements = self.steps.iter().map(|step| &*step.sql).collect();
-        let results = send(client, "/db/request?transaction&timeout=10m", &statements)?;
-        let mut errors = results
-            .iter()
-            .map(|result| result["error"].as_str())
-            .enumerate();
-        let Some((at, error)) = errors.find_map(|(at, error)| Some((at, error?))) else {
-            return Ok(done(self.versions.to.into(), true));
-        };
-        // The first step fails if the database has another version.
-        let why = self
-            .steps
-            .get(at)
-            .map_or(error.to_owned(), |it| it.explain(error));
-        self.check_version(client)?.ok_or(Failure::Final(why))
-    }
-
-    /// Returns `None` if the database needs this migration.
-    fn check_version(&self, client: &Client) -> Result<Option<Done>, Failure> {
-        let Versions { from, to } = self.versions;
-        let query = json!(["PRAGMA user_version"]);
-        let results = Value::Array(send(
-            &client.limited(),
-            "/db/query?level=linearizable",
-            &query,
-        )?);
-        match results[0]["values"][0][0].as_i64() {
-            Some(found) if found >= to.into() => Ok(Some(done(found, false))),
-            Some(found) if found == i64::from(from) => Ok(None),
-            Some(found) => Err(Failure::Final(format!(
-                "it is at version {found}, but the script needs version {from}; run the earlier \
-                 migrations first, or pass --from-version"
-            ))),
-            None => Err(Failure::Final(format!(
-                "failed to read its version: {results}"
-            ))),
+        (false, Some(to), Some(from)) if from >= to => {
+            Err("--from-version must be lower than --to-version".to_owned())
         }
-    }
-}
-
-fn done(version: i64, is_migrated: bool) -> Done {
-    let what = if is_migrated {
-        "migrated to"
-    } else {
-        "already at"
-    };
-    Done {
-        text: format!("{what} version {version}"),
-        json: json!({ "version": version, "migrated": is_migrated }),
-    }
-}
-
-/// Returns the result of each statement that has run.
-fn send(client: &Client, path: &str, statements: &Value) -> Result<Vec<Value>, Failure> {
-    let response = client
-        .send("POST", path, statements)
-        .map_err(|error| match error {
-            ClientError::Unknown(why) => Failure::Transient(why),
-            ClientError::Unreachable { .. } => Failure::Transient(error.to_string()),
-            _ => Failure::Final(error.to_string()),
-        })?;
-    check_status(response.status, &response.text).map_err(|error| {
-        match response.status.as_u16() {
-            429 | 502..=504 => Failure::Transient(error.to_string()),
-            _ => Failure::Final(error.to_string()),
+        (false, Some(to), from) => {
+            let file = std::fs::read(path).map_err(|error| error.to_string())?;
+            Versioned::read(&file, from.unwrap_or(to - 1), to).map(Source::Script)
         }
-    })?;
-    let body: Value = serde_json::from_str(&response.text).unwrap_or_default();
-    match (body["error"].as_str(), body["results"].as_array()) {
-        (Some(unknown), _) => Err(Failure::Transient(unknown.to_owned())),
-        (None, Some(results)) if !results.is_empty() => Ok(results.clone()),
-        _ => Err(Failure::Final(
-            ClientError::Malformed("expected results".to_owned()).to_string(),
-        )),
     }
 }

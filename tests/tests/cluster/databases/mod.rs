@@ -4,6 +4,7 @@ mod backups;
 mod clients;
 mod each;
 mod features;
+mod migrate;
 mod mirrors;
 mod monitoring;
 mod released;

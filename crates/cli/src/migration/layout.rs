@@ -1,0 +1,163 @@
+//! Finds the migrations in a directory, and their order.
+//!
+//! Anything that might be a migration but doesn't fit the layout is an error, because both running
+//! and skipping it could be wrong.
+
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+const JOURNAL: &str = "meta/_journal.json";
+
+/// The script of a migration that has its own directory.
+const NESTED: &str = "migration.sql";
+
+/// The endings of down files, of notes, and of what editors and other tools leave behind.
+const SKIPPED: [&str; 9] = [
+    ".down.sql",
+    ".md",
+    "~",
+    ".bak",
+    ".orig",
+    ".rej",
+    ".swp",
+    ".tmp",
+    ":zone.identifier",
+];
+
+#[derive(PartialEq)]
+enum Layout {
+    Plain,
+    UpAndDown,
+    Nested,
+}
+
+pub(super) struct Entry {
+    pub(super) name: String,
+    pub(super) script: PathBuf,
+    layout: Layout,
+}
+
+#[derive(Deserialize)]
+struct Journal {
+    entries: Vec<JournalEntry>,
+}
+
+#[derive(Deserialize)]
+struct JournalEntry {
+    tag: String,
+}
+
+/// Returns the number at the start of a name, and the letter that may follow it, as in `13a_`.
+pub(super) fn position(name: &str) -> Option<(u128, Option<u8>)> {
+    let rest = name.trim_start_matches(|it: char| it.is_ascii_digit());
+    let letter = match rest.as_bytes() {
+        [letter @ b'a'..=b'z', b'_', ..] => Some(*letter),
+        _ => None,
+    };
+    Some((name[..name.len() - rest.len()].parse().ok()?, letter))
+}
+
+/// Returns the migrations in the order in which they run.
+pub(super) fn list(directory: &Path) -> Result<Vec<Entry>, String> {
+    let mut entries = Vec::new();
+    for name in names(directory)? {
+        entries.extend(classify(directory, name)?);
+    }
+    let Some(first) = entries.first() else {
+        return Err("found no migrations, such as 0001_name.sql".to_owned());
+    };
+    if let Some(other) = entries.iter().find(|it| it.layout != first.layout) {
+        return Err(format!(
+            "{} and {} belong to different layouts; name all migrations in the same way",
+            first.name, other.name
+        ));
+    }
+    match std::fs::read_to_string(directory.join(JOURNAL)) {
+        Ok(journal) => order_by_journal(entries, &journal),
+        Err(error) if error.kind() == ErrorKind::NotFound => order_by_number(entries),
+        Err(error) => Err(format!("failed to read {JOURNAL}: {error}")),
+    }
+}
+
+/// Returns the names in a directory, except those that are never migrations.
+fn names(directory: &Path) -> Result<BTreeSet<String>, String> {
+    let failed = |error: std::io::Error| format!("failed to list {}: {error}", directory.display());
+    let mut names = BTreeSet::new();
+    for entry in directory.read_dir().map_err(failed)? {
+        let name = entry.map_err(failed)?.file_name();
+        let lower = name.to_string_lossy().to_ascii_lowercase();
+        if !lower.starts_with(['.', '#']) && !SKIPPED.iter().any(|end| lower.ends_with(end)) {
+            let name = name.into_string();
+            names.insert(name.map_err(|name| format!("the name {name:?} isn't valid UTF-8"))?);
+        }
+    }
+    Ok(names)
+}
+
+fn classify(directory: &Path, name: String) -> Result<Option<Entry>, String> {
+    let (path, lower) = (directory.join(&name), name.to_ascii_lowercase());
+    let (layout, script) = if path.join(NESTED).exists() {
+        let is_other = |it: &String| it.ends_with(".sql") && it != NESTED && it != "down.sql";
+        if let Some(other) = names(&path)?.into_iter().find(is_other) {
+            return Err(format!(
+                "{name}/{other} wouldn't run; merge it into {NESTED}"
+            ));
+        }
+        (Layout::Nested, path.join(NESTED))
+    } else if lower.ends_with(".up.sql") {
+        (Layout::UpAndDown, path)
+    } else if lower.ends_with(".sql") {
+        (Layout::Plain, path)
+    } else if position(&name).is_some() {
+        return Err(format!(
+            "{name} has a number, but is neither a .sql file nor a directory with a {NESTED}"
+        ));
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(Entry {
+        name,
+        script,
+        layout,
+    }))
+}
+
+fn order_by_number(mut entries: Vec<Entry>) -> Result<Vec<Entry>, String> {
+    if let Some(Entry { name, .. }) = entries.iter().find(|it| position(&it.name).is_none()) {
+        return Err(format!(
+            "{name} doesn't begin with a number; number it, or move it elsewhere"
+        ));
+    }
+    entries.sort_by_key(|it| position(&it.name));
+    let mut pairs = entries
+        .windows(2)
+        .map(|pair| (&pair[0].name, &pair[1].name));
+    match pairs.find(|(a, b)| position(a) == position(b)) {
+        Some((a, b)) => Err(format!(
+            "{a} and {b} have the same number; if both are migrations, renumber the later one, or \
+             add a letter as in 0013a_name.sql. The name of a down file must end in .down.sql"
+        )),
+        None => Ok(entries),
+    }
+}
+
+fn order_by_journal(mut entries: Vec<Entry>, journal: &str) -> Result<Vec<Entry>, String> {
+    let journal: Journal = serde_json::from_str(journal.trim_start_matches('\u{feff}'))
+        .map_err(|error| format!("invalid {JOURNAL}: {error}"))?;
+    let mut ordered = Vec::new();
+    for JournalEntry { tag } in journal.entries {
+        let name = format!("{tag}.sql");
+        let Some(at) = entries.iter().position(|it| it.name == name) else {
+            return Err(format!("{name} is missing, or {JOURNAL} lists it twice"));
+        };
+        ordered.push(entries.remove(at));
+    }
+    match entries.first() {
+        Some(Entry { name, .. }) => Err(format!(
+            "{JOURNAL} doesn't list {name}; add it there, or move it elsewhere"
+        )),
+        None => Ok(ordered),
+    }
+}
