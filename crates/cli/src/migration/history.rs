@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
-const TABLE: &str = "sqlrep_migrations";
+const TABLE: &str = "_sqlrep_migrations";
 
 const USER_TABLES: &str = "sqlite_schema
-    WHERE type = 'table' AND name NOT GLOB 'sqlite_*' AND name != 'sqlrep_migrations'";
+    WHERE type = 'table' AND name NOT GLOB 'sqlite_*' AND name != '_sqlrep_migrations'";
 
 /// The migrations of a directory, in order.
 pub(super) struct History {

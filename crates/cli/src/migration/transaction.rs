@@ -90,10 +90,10 @@ impl Transaction<'_> {
         let setting = setting.map(|on| Step::added(format!("PRAGMA foreign_keys = {on}")));
         let check = violations.map(|query| {
             [
-                Step::added(format!("CREATE TEMP TABLE sqlrep_violations AS {query}")),
-                Step::added("SELECT * FROM temp.sqlrep_violations"),
-                Step::check("temp.sqlrep_violations", None, VIOLATED),
-                Step::added("DROP TABLE temp.sqlrep_violations"),
+                Step::added(format!("CREATE TEMP TABLE _sqlrep_violations AS {query}")),
+                Step::added("SELECT * FROM temp._sqlrep_violations"),
+                Step::check("temp._sqlrep_violations", None, VIOLATED),
+                Step::added("DROP TABLE temp._sqlrep_violations"),
             ]
         });
         let mut steps = Vec::from_iter(setting.iter().chain(&self.guard));

@@ -5,7 +5,7 @@ use crate::migration::history::History;
 use tempfile::TempDir;
 
 const LOG: &str = "SELECT group_concat(name, ' ') FROM log";
-const RECORD: &str = "SELECT group_concat(name, ' ') FROM sqlrep_migrations";
+const RECORD: &str = "SELECT group_concat(name, ' ') FROM _sqlrep_migrations";
 
 /// Creates scripts that log their names. A journal lists `1_b` and then `1_a`.
 fn directory(names: &str) -> TempDir {
