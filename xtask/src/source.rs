@@ -65,7 +65,7 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             "crates/launcher/",
             "crates/fuse/src/neighbors.rs",
             "crates/cli/src/files/mounted.rs",
-            "crates/cli/src/migration/mod.rs",
+            "crates/cli/src/migration/database.rs",
             "crates/cli/src/shell/connection.rs",
             "crates/extension/src/client.rs",
             "xtask/src/relay.rs",

@@ -118,7 +118,8 @@ fn only_new_violations_count() {
         CREATE TABLE pair(a TEXT COLLATE NOCASE, b TEXT, PRIMARY KEY (b, a));
         CREATE TABLE [it's \"w\"](id PRIMARY KEY, x INT, y, FOREIGN KEY (x, y) REFERENCES pair)
             WITHOUT ROWID;
-        INSERT INTO pair VALUES ('a', '1'), ('a', '02'); INSERT INTO [it's \"w\"] VALUES (1, 7, 'a');
+        INSERT INTO pair VALUES ('a', '1'), ('a', '02');
+        INSERT INTO [it's \"w\"] VALUES (1, 7, 'a');
         CREATE TABLE lost(x REFERENCES gone(id)); INSERT INTO lost VALUES (x'ff')"
     );
     let rebuild = "CREATE TABLE n(q INT REFERENCES P(ID), r REFERENCES p);
