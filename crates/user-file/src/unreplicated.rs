@@ -1,5 +1,5 @@
-//! Finds the ordinary SQLite files that an operator may believe to be replicated: those next to a
-//! mount, and those in or below a mounted directory.
+//! Finds the ordinary SQLite files that an operator may believe to be replicated: those in a
+//! mount's directory or shortly below it, and those in or below a mounted directory.
 //!
 //! The search never reads a marker, which the node would report as a copy, and follows no link.
 
@@ -23,7 +23,11 @@ pub const INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of entries that one step looks at. The next step continues with the rest.
 const STEP_ENTRIES_MAX: usize = 10_000;
 
-const DEPTH_MAX: usize = 16;
+/// Maximum numbers of nested directories, including the first. A single mount may be in a home
+/// directory, whose deeper databases belong to other programs.
+const MOUNTED_DEPTH_MAX: usize = 16;
+const DEPTH_MAX: usize = 3;
+
 const LIST_BYTES_MAX: u64 = 64 << 10;
 
 /// Maximum numbers of files that a watch remembers, and that it names.
@@ -62,6 +66,11 @@ fn read_patterns(path: &Path) -> io::Result<Vec<Pattern>> {
         .collect()
 }
 
+/// A mount may be in its node's data directory, and a FUSE daemon doesn't know where that is.
+fn is_in_data_directory(path: &Path) -> bool {
+    path.with_file_name("identity").exists() && path.with_file_name("log").join("vote").exists()
+}
+
 impl Search {
     /// `own` has further files and directories that belong to sqlrep.
     pub fn new(root: &Path, own: &[PathBuf]) -> io::Result<Self> {
@@ -96,7 +105,11 @@ impl Search {
             return Ok(None);
         }
         let kind = entry.file_type()?;
-        if kind.is_dir() && self.is_mounted && self.open.len() < DEPTH_MAX {
+        let depth_max = match self.is_mounted {
+            true => MOUNTED_DEPTH_MAX,
+            false => DEPTH_MAX,
+        };
+        if kind.is_dir() && self.open.len() < depth_max && !is_in_data_directory(&path) {
             self.open.push(fs::read_dir(&path)?);
         }
         let bytes = if kind.is_file() {
@@ -154,9 +167,11 @@ impl Watch {
     /// Returns one watch for each directory that has one of the `mounts`.
     pub fn of<'a>(mounts: impl Iterator<Item = &'a Path>, own: &[PathBuf]) -> Vec<Self> {
         let roots = BTreeSet::from_iter(mounts.filter_map(Path::parent));
+        // A nested directory with a mount has its own watch, and its own list of local files.
+        let own = Vec::from_iter(roots.iter().map(PathBuf::from).chain(own.iter().cloned()));
         let watch = |root: &Path| Self {
             root: root.to_owned(),
-            own: own.to_vec(),
+            own: own.clone(),
             search: None,
             found: Default::default(),
             problem: None,
@@ -247,15 +262,22 @@ mod tests {
             ".a.1.sqlrep-original",
             ".a-fuse/original",
             "data/main.db",
+            "node/tmp/export",
         ];
-        for name in ["a", "é.db", "sub/b"].iter().chain(&own) {
+        for name in ["a", "é.db", "sub/b", "sub/2/c", "sub/2/3/d"]
+            .iter()
+            .chain(&own)
+        {
             create(root, name);
         }
-        fs::write(root.join("other.db"), [1; 512]).unwrap();
+        fs::create_dir(root.join("node/log")).unwrap();
+        for name in ["other.db", "node/identity", "node/log/vote"] {
+            fs::write(root.join(name), [1; 512]).unwrap();
+        }
         std::os::unix::fs::symlink(root, root.join("loop")).unwrap();
-        assert_eq!(found(root), "a é.db");
+        assert_eq!(found(root), "a sub/2/c sub/b é.db");
         fs::write(root.join(directory::MARKER), "").unwrap();
-        assert_eq!(found(root), "a sub/b é.db");
+        assert_eq!(found(root), "a sub/2/3/d sub/2/c sub/b é.db");
 
         let list = "\u{feff}é.* \r\n# a\r\n\r\n./sub/";
         let wide = Vec::from_iter(list.encode_utf16().flat_map(u16::to_le_bytes));
@@ -265,6 +287,19 @@ mod tests {
         }
         fs::write(root.join(LOCAL_LIST), "[").unwrap();
         assert!(Search::new(root, &[]).is_err_and(|it| it.to_string().contains("invalid line")));
+    }
+
+    #[test]
+    fn only_the_nearest_mount_reports_a_file() {
+        let directory = tempfile::tempdir().unwrap();
+        create(directory.path(), "sub/a");
+        let mounts = ["mount", "sub/mount"].map(|name| directory.path().join(name));
+        let watches = Watch::of(mounts.iter().map(PathBuf::as_path), &[]);
+        let reports = |mut watch: Watch| watch.step().or_else(|| watch.step()).is_some();
+        assert_eq!(
+            Vec::from_iter(watches.into_iter().map(reports)),
+            [false, true]
+        );
     }
 
     #[test]
