@@ -101,6 +101,7 @@ impl Chain {
             self.newest().is_none_or(|last| last.version < link.version),
             "versions must ascend"
         );
+        self.make_room();
         self.0.push(link);
         None
     }
@@ -116,7 +117,16 @@ impl Chain {
                 .is_none_or(|first| link.version < first.version),
             "versions must ascend"
         );
+        self.make_room();
         self.0.insert(0, link);
+    }
+
+    /// Keeps a short chain from allocating four links, as a vector would. A large transaction has
+    /// half a million such chains, which can't be spilled.
+    fn make_room(&mut self) {
+        if self.0.len() < 2 {
+            self.0.reserve_exact(1);
+        }
     }
 
     /// If the chain has the image that equals the base file's copy, protects that image from

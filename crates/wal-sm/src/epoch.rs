@@ -422,11 +422,24 @@ impl PageEpoch {
             return Err(error.into());
         }
         let size = self.lead.replica.store().page_size();
-        let bytes_max = self.lead.part_image_bytes_max;
+        let bytes_max = self.part_bytes(pages);
         let parts = parts(pages, size, bytes_max);
         let last_pages = parts.last().map_or(0, |(_, pages)| pages.len());
         let room = bytes_max.saturating_sub(last_pages * size.bytes() as usize);
         Ok(Some(events::split(&items, parts.len(), room, bytes_max)))
+    }
+
+    /// Returns the maximum size of the images in one part of a set with `pages`.
+    fn part_bytes(&self, pages: &[PageNumber]) -> usize {
+        // A long set keeps the pipeline full, in which every node has several copies of each part,
+        // and acknowledgements wait behind them.
+        const LONG_SET_BYTES: usize = 32 << 20;
+        const LONG_SET_PART_BYTES: usize = 2 << 20;
+        let page_bytes = self.lead.replica.store().page_size().bytes() as usize;
+        match pages.len() > LONG_SET_BYTES / page_bytes {
+            true => self.lead.part_image_bytes_max.min(LONG_SET_PART_BYTES),
+            false => self.lead.part_image_bytes_max,
+        }
     }
 
     /// Encodes the next part of the current page set. Returns `None` if there is none or the epoch
@@ -440,7 +453,7 @@ impl PageEpoch {
             return Ok(None);
         }
         let pages = &sealing.delta.pages;
-        let image_bytes_max = self.lead.part_image_bytes_max;
+        let image_bytes_max = self.part_bytes(pages);
         let parts = parts(pages, sealing.header.page_size, image_bytes_max);
         let (index, events) = (sealing.parts_encoded, sealing.events.as_ref());
         let pages = parts.get(index).map_or(&[][..], |(_, pages)| pages);

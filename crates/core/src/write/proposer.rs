@@ -525,9 +525,12 @@ impl<M: StateMachine> Proposer<M> {
                 return None;
             }
         }
-        raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await;
         match self.database.epochs.next_part(epoch).await {
-            Ok(part) => Some(part.body),
+            Ok(part) => {
+                // The quorum can lapse while a part is encoded, and one rejection loses the set.
+                raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await;
+                (self.database.epochs.current() == Some(epoch)).then_some(part.body)
+            }
             Err(end) => {
                 self.handle_epoch_end(epoch, end).await;
                 None

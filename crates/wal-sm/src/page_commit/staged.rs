@@ -135,6 +135,13 @@ impl StagedPages {
         check_page_limit((self.pages + pages) as u64, self.pages_max, size)
     }
 
+    /// Returns the total size of the pages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.pages as u64 * self.page_bytes() as u64
+    }
+
     /// Returns the number of chunks.
     #[must_use]
     pub fn chunk_count(&self) -> usize {
