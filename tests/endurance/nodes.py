@@ -48,6 +48,12 @@ def wait_until(what: str, condition: Callable[[], object], seconds: float = 3600
     raise Failure(f"timed out waiting for {what}") from cause
 
 
+def peak_mib(process: int) -> int:
+    """Returns the peak of a process's resident memory."""
+    lines = Path(f"/proc/{process}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) // 1024
+
+
 class Client:
     """One connection, which is opened again after a failure."""
 
