@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
 use sqlrep_pages_wire::directory::{self, OpenMode};
 use sqlrep_pages_wire::opening::Opening;
+use sqlrep_pages_wire::work::{LARGE_COMMIT_BYTES, REPORT_INTERVAL, STATUS_LINE, Work};
 use sqlrep_pages_wire::{
     FailureKind, Hello, Level, Marker, Message, Pages, Request, Response, State, Welcome,
 };
@@ -30,6 +31,11 @@ static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().into_owned()
 });
+
+/// Returns whether the program is SQLite's shell.
+pub(crate) fn is_shell() -> bool {
+    *PROGRAM == "sqlite3"
+}
 
 /// Returns the limit for a request to which the node responds without waiting for a leader.
 pub(crate) fn soon() -> Instant {
@@ -106,6 +112,10 @@ pub(crate) struct Client {
     is_queued: bool,
     /// Whether the node of the last link knows [`AnyRequest::BeginWriting`].
     knows_chains: bool,
+    /// When the transaction obtained the writer, or last reported its work.
+    reported: Instant,
+    /// The base on which the node has said that nothing can commit, and its explanation.
+    lost: Option<(State, String)>,
 }
 
 impl Client {
@@ -125,6 +135,8 @@ impl Client {
             is_in_transaction: false,
             is_queued: false,
             knows_chains: false,
+            reported: Instant::now(),
+            lost: None,
         }
     }
 
@@ -529,6 +541,70 @@ impl Client {
         if !is_released {
             self.link = None;
         }
+    }
+
+    /// Records that a transaction has obtained the writer.
+    pub(crate) fn start_work(&mut self) {
+        (self.reported, self.lost) = (Instant::now(), None);
+    }
+
+    /// Records that a write transaction on `base` accesses a page, and tells the node if that is
+    /// due. Fails only if the node is frozen.
+    pub(crate) fn note_access(&mut self, base: State) -> Result<()> {
+        if self.reported.elapsed() < REPORT_INTERVAL {
+            return Ok(());
+        }
+        let limit = self.backoff().limit();
+        let response = self.report(Work::Continues(base), limit);
+        self.reported = Instant::now();
+        match response {
+            Ok(Response::Granted) => {}
+            Ok(Response::Failed(failure)) if failure.kind == FailureKind::Conflict => {
+                self.lost = Some((base, failure.message));
+            }
+            // The transaction can continue after a restart, and needs no node until then.
+            Err(_) if self.reported < limit => {}
+            other => return Err(self.failure(other)),
+        }
+        Ok(())
+    }
+
+    /// Like [`note_access`](Self::note_access), but also fails if the transaction can't commit.
+    pub(crate) fn note_write(&mut self, base: State) -> Result<()> {
+        self.note_access(base)?;
+        match &self.lost {
+            Some((lost, why)) if *lost == base => Err(Error::Rejected(why.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the nodes lack the disk space for a commit of this size.
+    pub(crate) fn check_space(&mut self, bytes: u64) -> Result<()> {
+        if bytes <= LARGE_COMMIT_BYTES {
+            return Ok(());
+        }
+        match self.report(Work::Uploads(bytes), self.backoff().limit()) {
+            Ok(Response::Granted) => Ok(()),
+            other => Err(self.failure(other)),
+        }
+    }
+
+    /// Sends a report on the current link. A node of an earlier release counts as agreeing.
+    fn report(&mut self, work: Work, limit: Instant) -> Result<Response> {
+        self.with_link(|link| {
+            if link.accepts_work.is_none() {
+                link.send(&Request::Status)?;
+                link.accepts_work = match link.receive(limit)? {
+                    Response::Status(text) => Some(text.lines().any(|line| line == STATUS_LINE)),
+                    other => return Ok(other),
+                };
+            }
+            if link.accepts_work == Some(false) {
+                return Ok(Response::Granted);
+            }
+            link.send_other(&AnyRequest::Work(work))?;
+            link.receive(limit)
+        })
     }
 
     /// Fails if a transaction may not write this many pages.

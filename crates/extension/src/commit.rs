@@ -31,7 +31,9 @@ pub(crate) fn commit(
         let key =
             key.map_err(|error| Error::Rejected(format!("failed to create a key: {error}")))?;
         let connected = client.connect(backoff.limit());
-        let sent = connected.and_then(|()| send_pages(client, overlay, base.page_size as usize));
+        let sent = connected
+            .and_then(|()| client.check_space(bytes))
+            .and_then(|()| send_pages(client, overlay, base));
         let written = match sent {
             Ok(written) => written,
             Err(error) => {
@@ -88,11 +90,12 @@ pub(crate) fn confirm(client: &mut Client, key: CommitKey, base: State) -> Resul
 }
 
 /// Sends the written pages on one link, and returns their number.
-fn send_pages(client: &mut Client, overlay: &mut Overlay, page_size: usize) -> Result<u32> {
-    let numbers = overlay.written_numbers();
+fn send_pages(client: &mut Client, overlay: &mut Overlay, base: State) -> Result<u32> {
+    let (numbers, page_size) = (overlay.written_numbers(), base.page_size as usize);
     // Reusing the buffer avoids a page fault for each image.
     let mut images = Vec::new();
     for numbers in numbers.chunks(IMAGE_BYTES_MAX / page_size) {
+        client.note_write(base)?;
         images.resize(numbers.len() * page_size, 0);
         for (number, image) in numbers.iter().zip(images.chunks_mut(page_size)) {
             overlay.read(*number, image)?;

@@ -149,6 +149,7 @@ impl Connection {
         if !self.holds_writer {
             let base = self.base().ok_or(Error::Outdated)?;
             self.client.reserve(Some(base), None)?;
+            self.client.start_work();
             self.holds_writer = true;
         }
         Ok(())
@@ -171,6 +172,7 @@ impl Connection {
         }
         reserved?;
         self.client.end_lease();
+        self.client.start_work();
         self.holds_writer = true;
         Ok(())
     }
@@ -197,8 +199,18 @@ impl Connection {
         }
     }
 
-    /// Fails if a transaction may not write this many pages.
-    pub fn check_page_limit(&mut self, pages: usize) -> Result<()> {
+    /// Records that the transaction reads a page, which lets it keep the writer if it has that.
+    pub fn note_read(&mut self) -> Result<()> {
+        let base = self.base().filter(|_| self.holds_writer);
+        base.map_or(Ok(()), |base| self.client.note_access(base))
+    }
+
+    /// Records that the transaction writes a page, after at least `pages` distinct ones. Fails if
+    /// it is known that it can't commit.
+    pub fn note_write(&mut self, pages: usize) -> Result<()> {
+        if let Some(base) = self.base() {
+            self.client.note_write(base)?;
+        }
         self.client.check_page_limit(pages)
     }
 
@@ -227,7 +239,9 @@ impl Connection {
         let (mut first, mut image) = (vec![0; page_size], vec![0; page_size]);
         self.read_stored(1, &mut first)?;
         let snapshot = self.snapshot.as_mut().ok_or_else(not_pinned)?;
+        let base = snapshot.base().ok_or(Error::Outdated)?;
         while let Some(number) = next(&mut image)? {
+            self.client.note_write(base)?;
             if number == 1 {
                 self.validity.store(&mut image);
                 first.copy_from_slice(&image);

@@ -95,6 +95,8 @@ pub(crate) struct Link {
     /// The board and this link's slot.
     slot: Option<(Arc<Board>, u32)>,
     lease: Option<Lease>,
+    /// Whether the node accepts reports of work, once the client has asked.
+    pub accepts_work: Option<bool>,
 }
 
 impl Link {
@@ -115,6 +117,7 @@ impl Link {
             unsent_bytes: 0,
             slot: None,
             lease: None,
+            accepts_work: None,
         })
     }
 
@@ -140,7 +143,7 @@ impl Link {
 
     /// Sends a message that isn't a [`Request`].
     pub(crate) fn send_other(&mut self, message: &impl Message) -> io::Result<()> {
-        self.buffer.clear();
+        self.buffer.truncate(std::mem::take(&mut self.unsent_bytes));
         message.encode(&mut self.buffer);
         self.socket.get_ref().stream().write_all(&self.buffer)
     }

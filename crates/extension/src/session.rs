@@ -2,9 +2,9 @@
 
 use sqlrep_file_format::header;
 use sqlrep_pages_wire::directory::OpenMode;
-use sqlrep_pages_wire::{BeginMode, Level, Marker};
+use sqlrep_pages_wire::{BeginMode, Level, Marker, State};
 
-use crate::client::{Begun, Client, soon};
+use crate::client::{Begun, Client, is_shell, soon};
 use crate::error::{Error, Result};
 use crate::header::{CACHE_TEST_BYTES, CacheValidity, DEFAULT_PAGE_SIZE};
 use crate::host::{CommitOrder, Host};
@@ -125,8 +125,11 @@ impl Session {
     pub(crate) fn lock(&mut self, lock: Lock, host: &dyn Host) -> Result<()> {
         let busy_handler = || host.call_busy_handler();
         if self.snapshot.is_none() {
+            // The shell's commands, such as `.dump`, read in transactions of their own, and don't
+            // all report that they failed to get a lock.
             let is_immediate = self.client.marker.begin == BeginMode::Immediate
                 && !self.is_read_only
+                && !is_shell()
                 && host.is_in_explicit_transaction();
             // A retry that read first would be outdated again at its next turn.
             let is_retry = (self.outdated.take()).is_some_and(|it| it == host.running_statements());
@@ -173,6 +176,12 @@ impl Session {
     fn start_writing(&mut self) {
         self.holds_writer = true;
         self.writing_process = Owner::current();
+        self.client.start_work();
+    }
+
+    /// Returns the base of a transaction that has obtained the writer.
+    fn writing_base(&self) -> Option<State> {
+        self.snapshot.as_ref().filter(|_| self.holds_writer)?.base()
     }
 
     /// Obtains the writer, of which the node may have made an offer, and begins a transaction.
@@ -311,6 +320,9 @@ impl Session {
             buffer.copy_from_slice(&self.validity.test());
             return Ok(true);
         }
+        if let Some(base) = self.writing_base() {
+            self.client.note_access(base)?;
+        }
         self.in_transaction(|snapshot, client, validity| {
             let page_size = snapshot.page_size();
             let (mut position, mut rest) = (offset, buffer);
@@ -355,6 +367,9 @@ impl Session {
 
     fn write_page(&mut self, offset: u64, image: &[u8]) -> Result<()> {
         self.reject_rollback_of_commit()?;
+        if let Some(base) = self.writing_base() {
+            self.client.note_write(base)?;
+        }
         let snapshot = self.snapshot.as_mut().ok_or_else(not_locked)?;
         let number = snapshot.whole_pages(offset + image.len() as u64)?;
         if number != 1 || image.len() != snapshot.page_size() {

@@ -210,8 +210,7 @@ impl Snapshot {
         if image.len() != self.page_size() {
             return Err(self.wrong_page_size());
         }
-        // The margin lets a transaction exceed the limit and return below it with ROLLBACK TO.
-        client.check_page_limit(self.overlay.written_count() / 2)?;
+        client.check_page_limit(self.overlay.written_count())?;
         self.overlay.write(number, image)?;
         self.size = self.size.max(number);
         Ok(())

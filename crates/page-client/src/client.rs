@@ -4,6 +4,7 @@ use crate::{Change, Image};
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse};
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::singleton::{self, Reply};
+use sqlrep_pages_wire::work::Work;
 use sqlrep_pages_wire::{
     Commit, CommitKey, Failure, HEADER_BYTES, Hello, IMAGE_BYTES_MAX, Level, Message, Pages,
     Pinned, Request, Response, State, Welcome, WireError, body_length,
@@ -138,6 +139,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     pub async fn call(&mut self, request: &Request) -> Result<Response, ClientError> {
         self.send(request).await?;
         self.receive().await
+    }
+
+    /// Reports the work of the open transaction.
+    #[doc(hidden)]
+    pub async fn report(&mut self, work: Work) -> Result<(), ClientError> {
+        send(&mut self.stream, &AnyRequest::Work(work)).await?;
+        match self.receive().await? {
+            Response::Granted => Ok(()),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// Pins a state and updates the copy, by reading only the pages that the node reports as

@@ -26,6 +26,8 @@ pub enum AnyRequest {
         /// The state of the client's page cache.
         since: Option<State>,
     },
+    /// A report, for a node that has announced that it accepts them.
+    Work(crate::work::Work),
 }
 
 /// Any message from the node after its welcome.

@@ -9,6 +9,7 @@ use crate::chain::{AnyRequest, AnyResponse, Undecided};
 use crate::directory::{self, OpenMode};
 use crate::opening::Opening;
 use crate::singleton::{self, Action, Reply};
+use crate::work::Work;
 use crate::{
     CHANGED_PAGES_MAX, Commit, CommitKey, Failure, FailureKind, Hello, IMAGE_BYTES_MAX, Level,
     Pages, Pinned, Request, Response, State, VERSION, Welcome, WireError, board, is_page_size,
@@ -376,16 +377,23 @@ impl Message for AnyRequest {
         match self {
             Self::Common(request) => request.encode(out),
             Self::BeginWriting { level, since } => frame!(out, 17, level, since),
+            Self::Work(Work::Continues(base)) => frame!(out, 18, base),
+            Self::Work(Work::Uploads(bytes)) => frame!(out, 19, bytes),
         }
     }
 
     fn decode(body: &[u8]) -> Result<Self, WireError> {
-        let Some(input) = &mut body.strip_prefix(&[17]) else {
-            return Request::decode(body).map(Self::Common);
+        let input = &mut &*body;
+        let request = match u8::take(input)? {
+            17 => Self::BeginWriting {
+                level: Field::take(input)?,
+                since: Field::take(input)?,
+            },
+            18 => Self::Work(Work::Continues(Field::take(input)?)),
+            19 => Self::Work(Work::Uploads(Field::take(input)?)),
+            _ => return Request::decode(body).map(Self::Common),
         };
-        let (level, since) = (Field::take(input)?, Field::take(input)?);
-        check(input.is_empty(), "the request has trailing bytes")?;
-        Ok(Self::BeginWriting { level, since })
+        check(input.is_empty(), "the request has trailing bytes").map(|()| request)
     }
 }
 

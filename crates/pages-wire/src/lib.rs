@@ -45,6 +45,8 @@ mod pages;
 pub mod shared_pages;
 #[doc(hidden)]
 pub mod singleton;
+#[doc(hidden)]
+pub mod work;
 
 pub use codec::{BODY_BYTES_MAX, HEADER_BYTES, Message, TEXT_BYTES_MAX, body_length, read_message};
 pub use error::WireError;

@@ -27,6 +27,9 @@ pub struct Mount {
     pub permissions: u32,
     /// Maximum time for which one transaction may hold the cluster's writer. Default: 30 s.
     pub writer_timeout: Duration,
+    /// The total time up to which a transaction that keeps reading or writing pages may exceed
+    /// `writer_timeout`, which then limits its idle time. Default: zero, which extends nothing.
+    pub working_timeout: Duration,
     /// The name of a named database to mount. Default: `None`, which mounts the default database.
     #[doc(hidden)]
     pub database: Option<String>,
@@ -50,6 +53,7 @@ impl Mount {
             begin: BeginMode::default(),
             permissions: 0o600,
             writer_timeout: sqlrep_node::PageServiceOptions::default().writer_timeout,
+            working_timeout: Duration::ZERO,
             database: None,
             moves_in: false,
             chains: false,

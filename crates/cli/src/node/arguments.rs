@@ -144,8 +144,9 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MOUNT_MODE", value_name = "MODE", help_heading = MOUNTS)]
     pub(crate) mount_mode: Option<FileMode>,
 
-    /// Time after which an application's transaction loses its database's write lock. Its COMMIT
-    /// then fails if anything else has been written. Default: 30s
+    /// Time after which an application's transaction loses its database's write lock, even if it
+    /// is working. It then fails if anything else is written. Default: 30s after it last read or
+    /// wrote a page, and at most 10m in total
     #[arg(long, env = "SQLREP_MOUNT_WRITER_TIMEOUT", value_name = "DURATION",
           help_heading = MOUNTS)]
     pub(crate) mount_writer_timeout: Option<Period>,
@@ -580,8 +581,8 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_STEP_BUDGET", value_name = "STEPS", help_heading = CLUSTER)]
     pub(crate) step_budget: Option<u64>,
 
-    /// Maximum number of distinct pages that a transaction may change. Default: 65536, which is
-    /// 256MiB with the default page size
+    /// Maximum number of distinct pages that a transaction may change. Default: 524288, which is
+    /// 2GiB with the default page size; fewer with larger pages
     #[arg(long, env = "SQLREP_TRANSACTION_LIMIT", value_name = "PAGES", help_heading = CLUSTER)]
     pub(crate) transaction_limit: Option<u32>,
 

@@ -46,7 +46,7 @@ fn limits() -> BTreeMap<&'static str, (String, &'static str)> {
         ("log entries in flight (not yet applied)", &member.in_flight_entries_max, ""),
         ("SQLite steps for one write", &cluster.sql.steps_max, "--step-budget"),
         ("pages changed by one transaction",
-            &cluster.sql.transaction_pages_max, "--transaction-limit"),
+            &((2 << 30) / cluster.page_bytes), "--transaction-limit"),
         ("memory for changed pages", &node.version_bytes_max, "--version-memory"),
         ("memory for one transaction, including its journal and temporary files",
             &node.transaction_bytes_max, "--transaction-memory"),

@@ -132,6 +132,9 @@ pub(super) fn seed_file(arguments: &NodeArguments) -> Result<Option<PathBuf>, St
     }
 }
 
+/// Maximum time for which a working transaction keeps the writer without `--mount-writer-timeout`.
+const WORKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+
 pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
     let timeout = arguments.mount_writer_timeout.map(|period| period.0);
     if timeout.is_some_and(|timeout| timeout.is_zero()) {
@@ -151,7 +154,10 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
         mount.permissions = arguments
             .mount_mode
             .map_or(mount.permissions, |mode| mode.0);
-        mount.writer_timeout = timeout.unwrap_or(mount.writer_timeout);
+        match timeout {
+            Some(timeout) => mount.writer_timeout = timeout,
+            None => mount.working_timeout = WORKING_TIMEOUT,
+        }
         mount
     };
     let writable = arguments.mount.iter().map(|path| mount(path, false));

@@ -313,7 +313,7 @@ extern "C" fn enable() {
         // sqlrep knows what a marker is.
         let is_enabled = warnings::are_enabled() && !program.ends_with("sqlrep");
         IS_ENABLED.store(is_enabled, Relaxed);
-        IS_SHELL.store(program.ends_with("sqlite3"), Relaxed);
+        IS_SHELL.store(crate::client::is_shell(), Relaxed);
         if is_enabled {
             preload::load_libzip_before_php();
         }

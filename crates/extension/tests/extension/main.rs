@@ -11,6 +11,7 @@ mod attached;
 mod chains;
 mod faults;
 mod loading;
+mod migrations;
 mod pragmas;
 mod semantics;
 mod stand_in;

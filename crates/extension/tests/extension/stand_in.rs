@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
 use sqlrep_pages_wire::opening::Opening;
+use sqlrep_pages_wire::work::{STATUS_LINE, Work};
 use sqlrep_pages_wire::{
     Commit, CommitKey, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Marker, Message, OFFER_TIME,
     Pages, Pinned, Request, Response, State, Welcome, board, page_digest, read_message,
@@ -44,6 +45,14 @@ pub(crate) struct Shared {
     pub is_down: bool,
     pub is_read_only: bool,
     pub pages_max: u32,
+    /// The node's response to reports of work, or `None` if its release doesn't know them.
+    pub verdict: Option<Response>,
+    /// A different response to the announcement of a large commit.
+    pub space: Option<Response>,
+    pub reports: Vec<Work>,
+    /// The number of `Status` and of `Write` requests.
+    pub statuses: usize,
+    pub writes: usize,
     /// The number of `Begin` and of `Read` requests.
     pub begins: usize,
     pub reads: usize,
@@ -61,7 +70,7 @@ pub(crate) struct Shared {
     board: Option<File>,
 }
 
-fn failed(kind: FailureKind, message: &str) -> Response {
+pub(crate) fn failed(kind: FailureKind, message: &str) -> Response {
     Response::Failed(Failure::new(kind, message))
 }
 
@@ -284,6 +293,15 @@ impl Shared {
         }
         let request = match request {
             AnyRequest::Common(request) => request,
+            AnyRequest::Work(work) => {
+                self.reports.push(work);
+                let space = self
+                    .space
+                    .as_ref()
+                    .filter(|_| matches!(work, Work::Uploads(_)));
+                self.send(client, space.or(self.verdict.as_ref())?);
+                return Some(());
+            }
             AnyRequest::BeginWriting { level, since } => {
                 let response = self.begin_writing(client, level, since);
                 self.send(client, &response);
@@ -322,6 +340,7 @@ impl Shared {
                 Response::Released
             }
             Request::Write(pages) => {
+                self.writes += 1;
                 pages.iter().for_each(|(n, image)| written.push(n, image));
                 return Some(());
             }
@@ -337,7 +356,11 @@ impl Shared {
                     false => Response::NotCommitted,
                 }
             }
-            Request::Status => Response::Status("node: stand-in\n".into()),
+            Request::Status => {
+                self.statuses += 1;
+                let line = self.verdict.as_ref().map_or("", |_| STATUS_LINE);
+                Response::Status(format!("{line}\nnode: stand-in\n"))
+            }
         };
         self.send(client, &response);
         Some(())
@@ -362,6 +385,7 @@ impl Node {
         board.write_all(&board::initial_contents(7)).unwrap();
         let mut shared = Shared {
             pages_max: 65_536,
+            verdict: Some(Response::Granted),
             board: Some(board),
             ..Shared::default()
         };
@@ -411,8 +435,17 @@ impl Node {
     }
 
     pub(crate) fn wait_until(&self, condition: impl Fn(&Shared) -> bool) {
+        self.repeat_until(|| {}, condition);
+    }
+
+    pub(crate) fn repeat_until(
+        &self,
+        mut action: impl FnMut(),
+        condition: impl Fn(&Shared) -> bool,
+    ) {
         let deadline = Instant::now() + Duration::from_secs(30);
         while !condition(&self.shared()) {
+            action();
             assert!(Instant::now() < deadline, "the condition never held");
             std::thread::sleep(Duration::from_millis(1));
         }

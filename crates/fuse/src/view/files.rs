@@ -41,6 +41,7 @@ impl<I: Index> View<I> {
     }
 
     pub(crate) fn read(&mut self, kind: Kind, offset: u64, length: usize) -> Result<Vec<u8>> {
+        self.pages.note_read()?;
         if kind == Kind::Database {
             return self.read_database(offset, length);
         }
@@ -219,8 +220,10 @@ impl<I: Index> View<I> {
         let written = self.wal.write(offset, data);
         let result = written.and_then(|commit| match commit {
             Some(commit) => self.commit(commit),
-            // The margin lets a transaction exceed the limit and return below it with ROLLBACK TO.
-            None => self.pages.check_page_limit(self.wal.uncommitted() / 2),
+            // SQLite keeps one frame for each page, except that the commit frame may repeat one.
+            None => self
+                .pages
+                .note_write(self.wal.uncommitted().saturating_sub(1)),
         });
         // SQLite rolls back the whole transaction, and in exclusive mode no unlock follows.
         result.or_else(|error| self.wal.discard().and(Err(error)))

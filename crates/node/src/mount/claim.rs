@@ -4,15 +4,16 @@ use super::chain::Chain;
 use super::hold_client::{HoldClient, Wait};
 use super::keeper::Keeper;
 use super::line::{Line, Turn};
+use super::socket::PageServiceOptions;
 use super::state::Mounts;
 use sqlrep_core::{NodeId, WriteError};
 use sqlrep_env::Lock;
-use sqlrep_pages_wire::Hello;
+use sqlrep_pages_wire::{Hello, OFFER_TIME};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// Maximum number of characters of a program's name in the status and the log.
 const PROGRAM_CHARS_MAX: usize = 64;
@@ -54,10 +55,25 @@ pub(super) struct Claim {
 
 /// The time until which the client may keep the writer, and the task that enforces it.
 struct Kept {
-    until: Instant,
+    until: Arc<Lock<Instant>>,
+    /// The time that a report of work gives the client, and the latest time that it can reach.
+    extension: (Duration, Instant),
     /// Whether the client has been told that it has the writer.
     is_in_use: bool,
     keeper: Keeper,
+}
+
+/// Returns the end of a time limit that begins now. The options can have any value.
+fn after(limit: Duration) -> Instant {
+    Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()))
+}
+
+/// Waits for a time that may be postponed meanwhile.
+async fn reach(time: &Lock<Instant>) {
+    let pending = || Some(*time.lock()).filter(|time| Instant::now() < *time);
+    while let Some(time) = pending() {
+        sleep_until(time).await;
+    }
 }
 
 impl Claim {
@@ -79,8 +95,18 @@ impl Claim {
 
     /// Returns whether the claim has the writer, as far as this node knows.
     pub(super) fn has_writer(&self) -> bool {
-        let until = self.kept.as_ref().map(|kept| kept.until);
+        let until = self.kept.as_ref().map(|kept| *kept.until.lock());
         until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Postpones the time limit of a client that is working, unless it has been reached.
+    pub(super) fn extend(&self) {
+        if let Some(kept) = &self.kept {
+            let (mut until, (limit, latest)) = (kept.until.lock(), kept.extension);
+            if Instant::now() < *until {
+                *until = after(limit).min(latest);
+            }
+        }
     }
 
     /// Prevents the hold from reaching its time limit. Returns false if the claim doesn't have the
@@ -91,13 +117,13 @@ impl Claim {
     }
 
     /// Turns an offer of the writer into its use. Returns false if the claim has neither.
-    pub(super) fn accept_offer(&mut self, limit: Duration) -> bool {
+    pub(super) fn accept_offer(&mut self, options: &PageServiceOptions) -> bool {
         if self.kept.as_ref().is_some_and(|kept| kept.is_in_use) {
             return self.has_writer() && self.turn.lock().is_some();
         }
         let has_offer = self.cancel_limit();
         if has_offer {
-            self.keep(limit, true);
+            self.grant(options);
         }
         has_offer
     }
@@ -163,12 +189,23 @@ impl Claim {
         *self.turn.lock() = Some(turn);
     }
 
-    /// Keeps the writer for `limit` from now on. If `is_in_use`, the client has been told that it
-    /// has the writer, and reaching the limit is reported.
-    pub(super) fn keep(&mut self, limit: Duration, is_in_use: bool) {
+    /// Keeps the writer for a client that is told that it has it.
+    pub(super) fn grant(&mut self, options: &PageServiceOptions) {
+        self.keep(options.writer_timeout, options.working_timeout, true);
+    }
+
+    /// Keeps the writer briefly, for a client that may begin again.
+    pub(super) fn offer(&mut self) {
+        self.keep(OFFER_TIME, Duration::ZERO, false);
+    }
+
+    /// Keeps the writer for `limit` from now on, which work can extend up to `total`. If
+    /// `is_in_use`, reaching the limit is reported.
+    fn keep(&mut self, limit: Duration, total: Duration, is_in_use: bool) {
         self.kept = None;
         let (hold, chain, turn) = (self.hold(), self.chain(), self.turn.clone());
-        let until = Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()));
+        let (since, until) = (Instant::now(), Arc::new(Lock::new(after(limit))));
+        let (end, latest) = (until.clone(), after(limit.max(total)));
         let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
         mounts.node.writer_process.store(process, Ordering::Relaxed);
@@ -178,16 +215,21 @@ impl Claim {
                     chain.decided().await;
                 }
                 if let Some(hold) = hold {
-                    hold.keep(until).await;
+                    hold.keep(latest).await;
                 }
             };
             // If the hold ends early, the commit obtains the writer again.
-            let has_ended = timeout_at(until, keep).await.is_ok();
+            let has_ended = tokio::select! {
+                biased;
+                () = keep => true,
+                () = reach(&end) => false,
+            };
             if is_in_use && !has_ended {
                 mounts.node.writer_timeouts.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(
                     client = %client.description,
                     ?limit,
+                    held = ?since.elapsed(),
                     "took the writer from a transaction that reached --mount-writer-timeout"
                 );
             }
@@ -197,6 +239,7 @@ impl Claim {
         }));
         self.kept = Some(Kept {
             until,
+            extension: (limit, latest),
             is_in_use,
             keeper,
         });

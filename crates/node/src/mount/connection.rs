@@ -12,11 +12,12 @@ use super::socket::Mount;
 use super::state::Mounts;
 use super::{GRACE, stopped};
 use sqlrep_core::{ClusterId, LogIndex};
-use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse};
+use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, is_undecided};
 use sqlrep_pages_wire::opening::Opening;
+use sqlrep_pages_wire::work::{STATUS_LINE, Work};
 use sqlrep_pages_wire::{
-    CommitKey, Failure, FailureKind, Hello, Level, Message, OFFER_TIME, Request, Response, State,
-    Welcome, WireError,
+    CommitKey, Failure, FailureKind, Hello, Level, Message, Request, Response, State, Welcome,
+    WireError,
 };
 use sqlrep_store::Pin;
 use std::sync::Arc;
@@ -261,7 +262,31 @@ impl Connection {
                 let begin = Box::pin(self.begin_writing(level, since));
                 unless_stopped(stopping, is_open, begin).await.map(Some)
             }
+            AnyRequest::Work(work) => {
+                match work {
+                    Work::Continues(base) => self.continue_work(base)?,
+                    Work::Uploads(bytes) => Box::pin(self.mounts.check_space(bytes)).await?,
+                }
+                Ok(Some(Response::Granted.into()))
+            }
         }
+    }
+
+    /// Gives a working transaction more time, or fails if another write has outdated its base.
+    fn continue_work(&self, base: State) -> Result<(), Failure> {
+        let newest = self.mounts.reader.newest_state();
+        // This node may have applied only some of the commits that an undecided base includes.
+        let may_lag =
+            newest.index <= base.index || (is_undecided(&base) && self.claim.has_writer());
+        if !may_lag && !base.has_same_pages(&newest) {
+            return Err(Failure::new(
+                FailureKind::Conflict,
+                "another transaction has committed while this one didn't have the write lock, for \
+                 example after --mount-writer-timeout; nothing was written",
+            ));
+        }
+        self.claim.extend();
+        Ok(())
     }
 
     async fn handle(
@@ -391,7 +416,7 @@ impl Connection {
         level: Level,
         since: Option<State>,
     ) -> Result<AnyResponse, Halt> {
-        if !self.claim.accept_offer(self.mount.options.writer_timeout) {
+        if !self.claim.accept_offer(&self.mount.options) {
             return Ok(Response::Outdated.into());
         }
         if let Some(chain) = self.claim.chain() {
@@ -455,11 +480,11 @@ impl Connection {
             follows_chain = base.is_some() && self.claim.chain().is_some();
         }
         if !follows_chain && !is_outdated(mounts.reader.newest_state()) {
-            self.claim.keep(self.mount.options.writer_timeout, true);
+            self.claim.grant(&self.mount.options);
             return Ok(Response::Granted);
         }
         match offer {
-            true => self.claim.keep(OFFER_TIME, false),
+            true => self.claim.offer(),
             false => self.claim.release().await,
         }
         Ok(Response::Outdated)
@@ -530,7 +555,8 @@ impl Connection {
             ("out_of_service", status.out_of_service),
         ];
         let line = |(name, value): (&str, Option<String>)| Some(format!("{name}: {}\n", value?));
-        Response::Status(lines.into_iter().filter_map(line).collect())
+        let lines = String::from_iter(lines.into_iter().filter_map(line));
+        Response::Status(format!("{lines}{STATUS_LINE}\n"))
     }
 }
 

@@ -6,7 +6,6 @@
 
 use super::holds::LEASE;
 use super::state::Mounts;
-use crate::WRITE_WAIT_MAX;
 use crate::invariant::invariant;
 use crate::peer::{self, HoldId, PeerRequest, PeerResponse, Progress, WriterCall, WriterResult};
 use sqlrep_core::{EntryId, LogIndex, NodeId, Retry, WriteError};
@@ -221,7 +220,7 @@ impl HoldClient {
     }
 
     /// Renews a hold, and returns when the leader reports that the hold has ended.
-    async fn renew(&self, HoldAt { leader, hold }: HoldAt) {
+    pub(super) async fn renew(&self, HoldAt { leader, hold }: HoldAt) {
         loop {
             sleep(RENEW_INTERVAL).await;
             let renewed = self.mounts.call_writer(leader, WriterCall::Renew { hold });
@@ -299,8 +298,18 @@ impl Drop for HoldClient {
 }
 
 impl Mounts {
+    /// Sends a call without pages.
+    async fn call_writer(&self, leader: NodeId, call: WriterCall) -> WriterResult {
+        self.call_writer_within(leader, call, LEASE).await
+    }
+
     /// Sends a call to `leader`, which may be this node.
-    pub(super) async fn call_writer(&self, leader: NodeId, call: WriterCall) -> WriterResult {
+    pub(super) async fn call_writer_within(
+        &self,
+        leader: NodeId,
+        call: WriterCall,
+        wait_max: Duration,
+    ) -> WriterResult {
         if leader == self.peers.node {
             return Box::pin(
                 self.node
@@ -309,13 +318,6 @@ impl Mounts {
             )
             .await;
         }
-        let wait_max = match call {
-            WriterCall::Commit { .. }
-            | WriterCall::FencedCommit { .. }
-            | WriterCall::CommitChain { .. }
-            | WriterCall::Stage { .. } => WRITE_WAIT_MAX + LEASE,
-            _ => LEASE,
-        };
         let request = PeerRequest::Writer(call);
         let member = &self.peers.member;
         let called = tokio::select! {

@@ -20,6 +20,7 @@ use crate::peer::{
 use crate::settings::SharedSettings;
 use sqlrep_core::{EntryId, LogIndex, ReserveOptions, Reserved, Step, WriteError};
 use sqlrep_env::Lock;
+use sqlrep_pages_wire::commit_time;
 use sqlrep_replica::messages::kept_reply;
 use sqlrep_sql::Reply;
 use sqlrep_store::{Checksum, PageCount, Store};
@@ -81,6 +82,11 @@ impl PendingCommit {
             step => step,
         }
     }
+}
+
+/// Returns `wait`, plus the time that the size of `commits` may take.
+pub(super) fn time_for(commits: &[PendingCommit], wait: Duration) -> Duration {
+    commit_time(wait, commits.iter().map(|it| it.pages.bytes()).sum())
 }
 
 #[derive(Default)]
@@ -392,12 +398,12 @@ impl HoldService {
                 _ = self.wait_for_hold(next, |now| now != Progress::Waiting) => {}
             }
         }
-        let count = chain.len();
+        let (count, wait_max) = (chain.len(), time_for(&chain, WRITE_WAIT_MAX));
         let jobs = Vec::from_iter((1..).zip(chain).map(|(number, commit)| {
             let (settings, header) = (self.settings.clone(), commit.terms.header);
             let job = move |epoch: &mut ModeEpoch| commit.run(epoch, &settings, number == count);
             (job, commit_key(header.key, header.base_index))
         }));
-        Box::pin(writer.commit_chain(jobs, WRITE_WAIT_MAX)).await
+        Box::pin(writer.commit_chain(jobs, wait_max)).await
     }
 }

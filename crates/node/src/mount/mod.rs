@@ -62,6 +62,7 @@ mod sending;
 mod service;
 mod shared_cache;
 mod socket;
+mod space;
 mod state;
 mod supervisors;
 mod unreplicated;

@@ -3,8 +3,9 @@
 use super::chain::{Chain, Sender};
 use super::commit::write_failure;
 use super::hold_client::{HoldAt, HoldClient, back_off, is_transient};
-use super::holds::PendingCommit;
+use super::holds::{LEASE, PendingCommit, time_for};
 use super::state::Mounts;
+use crate::WRITE_WAIT_MAX;
 use crate::invariant::invariant;
 use crate::peer::{Chunk, CommitTerms, HoldId, Progress, WriterCall};
 use sqlrep_core::{EntryId, WriteError};
@@ -18,6 +19,9 @@ use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of one commit's chunks in one call to the leader, which makes at most 2 MiB.
 const CHUNKS_PER_CALL: usize = 8;
+
+/// Maximum duration of a call with pages. A commit gets more time for its size.
+const CALL_MAX: Duration = WRITE_WAIT_MAX.saturating_add(LEASE);
 
 /// The entry of some commits, and their number.
 type Sent = Result<(EntryId, usize), WriteError>;
@@ -99,7 +103,8 @@ impl Mounts {
             self.node.commits.fetch_add(count as u64, Ordering::Relaxed);
             (self.node.chained_commits).fetch_add(chained as u64, Ordering::Relaxed);
             let time_left = deadline.saturating_duration_since(Instant::now());
-            self.expose_commit(at.index, time_left.min(wait_max)).await;
+            self.expose_commit(at.index, time_left.min(time_for(done, wait_max)))
+                .await;
             let after = self
                 .reader
                 .state_after(at, done[count - 1].terms.header.size);
@@ -172,10 +177,16 @@ impl Mounts {
                 }
                 // The time to reclaim the writer is too short to finish a useless upload.
                 () = client.wait_for_later_term() => return Err(WriteError::NotDone),
+                // A busy disk can delay one part for longer than the lease.
+                () = client.renew(at) => return Err(WriteError::NotDone),
             }
         }
         match self
-            .call_writer(leader, commit_call(hold, last_chunks, next))
+            .call_writer_within(
+                leader,
+                commit_call(hold, last_chunks, next),
+                time_for(commits, CALL_MAX),
+            )
             .await?
         {
             Progress::Committed(at) => Ok((at, 1)),
@@ -200,7 +211,8 @@ impl Mounts {
             let chunks = self
                 .read_chunks(pages, first..first + CHUNKS_PER_CALL)
                 .await?;
-            let staged = self.call_writer(leader, WriterCall::Stage { hold, chunks });
+            let staged =
+                self.call_writer_within(leader, WriterCall::Stage { hold, chunks }, CALL_MAX);
             // Nothing is proposed before the last call, whatever happened to this one.
             staged.await.map_err(|error| match error.is_rejection() {
                 true => error,

@@ -17,6 +17,9 @@ pub struct PageServiceOptions {
     /// Maximum time for which one transaction may hold the cluster's writer. It can still commit
     /// later if nothing else has been written. Default: 30 s.
     pub writer_timeout: Duration,
+    /// Up to this total time, `writer_timeout` counts from a transaction's last report of work.
+    #[doc(hidden)]
+    pub working_timeout: Duration,
     /// Maximum number of open connections. Default: 4096.
     pub connections_max: usize,
     /// An empty file that clients map as their board. Without a board, every read transaction
@@ -38,6 +41,7 @@ impl Default for PageServiceOptions {
         Self {
             read_only: false,
             writer_timeout: Duration::from_secs(30),
+            working_timeout: Duration::ZERO,
             connections_max: 4096,
             board: None,
             leases: false,

@@ -12,6 +12,7 @@ use crate::peer::Peers;
 use crate::requests::Gate;
 use crate::storage::Storage;
 use sqlrep_core::EntryId;
+use sqlrep_disk::Disk;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(crate) struct Mounts {
 /// What the mounts of a node have in common.
 pub(crate) struct NodeMounts {
     gate: Arc<Gate>,
+    disk: Arc<dyn Disk>,
     pub(super) workers: Arc<PageWorkers>,
     pub(crate) holds: HoldService,
     pub(crate) leases: Leases,
@@ -58,13 +60,19 @@ fn lock<T>(list: &Mutex<Vec<Weak<T>>>) -> MutexGuard<'_, Vec<Weak<T>>> {
 }
 
 impl NodeMounts {
-    pub(crate) fn new(peers: &Peers, storage: &Storage, gate: Arc<Gate>) -> Arc<Self> {
+    pub(crate) fn new(
+        peers: &Peers,
+        storage: &Storage,
+        gate: Arc<Gate>,
+        disk: Arc<dyn Disk>,
+    ) -> Arc<Self> {
         let workers = Arc::new(PageWorkers::new(storage.clone()));
         Arc::new(Self {
             leases: Leases::new(peers.clone(), storage.env().clock.clone()),
             supervisors: Supervisors::new(peers.clone(), storage.clone(), gate.clone()),
             unreplicated: Unreplicated::default(),
             gate,
+            disk,
             holds: HoldService::new(workers.clone(), storage.settings.clone()),
             workers,
             databases: Mutex::default(),
@@ -133,6 +141,14 @@ impl NodeMounts {
     /// Returns whether an open transaction on this node has had the writer.
     pub(crate) fn has_writer(&self) -> bool {
         Arc::strong_count(&self.writers) > 1
+    }
+
+    /// Returns the free space of the data directory, if it can be determined.
+    pub(crate) async fn free_bytes(&self) -> Option<u64> {
+        let disk = self.disk.clone();
+        let free = self.workers.run(move || disk.free_bytes()).await.ok()?;
+        free.inspect_err(|error| tracing::warn!(%error, "failed to determine the free disk space"))
+            .ok()
     }
 
     /// Returns the metric values by name. A node without a mount has none.

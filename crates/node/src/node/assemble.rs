@@ -160,7 +160,7 @@ fn extras(
             opened.recorder.clone(),
             &opened.env,
         ),
-        mounts: NodeMounts::new(peers, storage, gate.clone()),
+        mounts: NodeMounts::new(peers, storage, gate.clone(), opened.disk.clone()),
         initial_data: Arc::new(InitialState::open(
             peers.clone(),
             storage.clone(),

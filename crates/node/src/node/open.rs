@@ -154,6 +154,9 @@ fn identity(
 
 fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
     let settings = StoredSettings::for_new_cluster(options.rules_max);
+    // The default limit depends on the page size, and an explicit limit overrides it.
+    let settings = settings.with(&options.cluster_settings)?;
+    let settings = settings.with_default_page_limit(options.rules_max);
     let settings = settings.with(&options.cluster_settings)?;
     // A transport supplied by the application expects exactly the ID that the application
     // configured.

@@ -105,6 +105,7 @@ impl Authorizer {
             | PeerRequest::Changes(_)
             | PeerRequest::Describe
             | PeerRequest::HasWriter
+            | PeerRequest::FreeBytes
             | PeerRequest::BackedUp { .. }
             | PeerRequest::LegacyAddress
             | PeerRequest::Address { .. } => return None,

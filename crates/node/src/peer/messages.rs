@@ -96,6 +96,8 @@ pub(crate) enum PeerRequest {
     },
     /// Starts, renews or ends the lease of a singleton on the leader.
     Singleton(SingletonCall),
+    /// Requests the free space of the data directory, before a large commit of a mount.
+    FreeBytes,
 }
 
 impl PeerRequest {
@@ -165,6 +167,7 @@ pub(crate) enum PeerResponse {
     Role(RoleOffer),
     Rewound(RewindResult),
     Singleton(SingletonResult),
+    FreeBytes(Option<u64>),
 }
 
 /// A call to a session on another node.
@@ -325,6 +328,8 @@ mod tests {
         assert_eq!(encode(&PeerRequest::Describe)[..], [1, 1]);
         assert_eq!(encode(&PeerRequest::HasWriter)[..], [1, 12]);
         assert_eq!(encode(&PeerResponse::HasWriter(true))[..], [1, 9, 1]);
+        assert_eq!(encode(&PeerRequest::FreeBytes)[..], [1, 19]);
+        assert_eq!(encode(&PeerResponse::FreeBytes(Some(7)))[..], [1, 14, 1, 7]);
         let backed_up = PeerRequest::BackedUp {
             index: LogIndex(5),
             urgent: true,

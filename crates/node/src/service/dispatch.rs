@@ -161,6 +161,7 @@ async fn dispatch(
         }
         PeerRequest::Changes(call) => PeerResponse::Changes(extras.feed.serve(call).await),
         PeerRequest::HasWriter => PeerResponse::HasWriter(extras.mounts.has_writer()),
+        PeerRequest::FreeBytes => PeerResponse::FreeBytes(extras.mounts.free_bytes().await),
         PeerRequest::Monitor(call) => {
             PeerResponse::Monitor(Box::pin(service.serve_monitor(call)).await)
         }

@@ -169,6 +169,18 @@ impl StoredSettings {
             driver_foreign_keys: rules >= switch_rules(DRIVER_FOREIGN_KEYS),
             ..Self::default()
         }
+        .with_default_page_limit(rules)
+    }
+
+    /// Sets a new cluster's `transaction_pages_max`: 2 GiB with the default page size. Larger pages
+    /// get the same size, which fits in the spill file, unless earlier releases allowed more.
+    pub(crate) fn with_default_page_limit(mut self, rules: Rules) -> Self {
+        let earlier = ClusterSettings::default().sql.transaction_pages_max;
+        self.base.sql.transaction_pages_max = match rules == Rules::default() {
+            true => earlier.max((2 << 30) / self.page_bytes.max(4096)),
+            false => earlier,
+        };
+        self
     }
 
     /// Returns the initial behavior of a driver's connection.
@@ -368,6 +380,7 @@ mod tests {
         // Founding members compare the bytes, so these nodes can form a cluster together.
         let off = |name| if name == VOTERS { "0" } else { "false" };
         let off = SWITCHES.map(|name| (name.to_owned(), off(name).to_owned()));
+        let new = new.with_default_page_limit(Rules::V5);
         assert_eq!(new.with(&off.into()).unwrap().encode(), upgraded.encode());
     }
 

@@ -152,6 +152,7 @@ impl Mounts {
             let mut options = PageServiceOptions::default();
             options.read_only = mount.read_only;
             options.writer_timeout = mount.writer_timeout;
+            options.working_timeout = mount.working_timeout;
             options.connections_max = self.connections_max;
             options.leases = mount.leases;
             options.chains = mount.chains;

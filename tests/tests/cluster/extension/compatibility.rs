@@ -132,3 +132,22 @@ fn sqlite3_shell_works_when_preloaded_and_with_load() {
     let read = run(std::process::Command::new("sqlite3"), &script);
     assert_eq!((&*read.out, &*read.err), ("sqlrep\n7\n", ""));
 }
+
+#[test]
+#[ignore = "needs the sqlite3 shell"]
+fn sqlite3_shell_reads_during_a_write_as_in_wal_mode() {
+    let (cluster, library) = (Mounted::start(&["--mount-begin=immediate"]), Library::new());
+    let directory = tempfile::tempdir().unwrap();
+    let [file, mount] = [directory.path().join("plain"), cluster.marker(0)].map(|path| {
+        let writer = Application::Bundled.open(&path);
+        writer.run("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 'kept' v");
+        writer.run("BEGIN; INSERT INTO t VALUES ('open')");
+        let mut shell = library.preloaded("sqlite3");
+        shell.arg(path);
+        let script = ".dump\n.fullschema\n.sha3sum\n.selftest\nBEGIN; SELECT * FROM t; END;\n";
+        let read = run(shell, script);
+        (read.out, read.err, read.code)
+    });
+    assert!(file.0.contains("VALUES('kept')"), "{file:?}");
+    assert_eq!(mount, file);
+}

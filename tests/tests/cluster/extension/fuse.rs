@@ -450,3 +450,27 @@ fn the_daemon_reports_neighbors_listings_and_real_space() {
 fn a_move_creates_its_named_database_with_exactly_the_committed_transactions() {
     super::takeovers::assert_a_daemon_moves_exactly_the_committed_transactions();
 }
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_transaction_that_is_lost_or_too_large_fails_before_its_commit() {
+    let cluster = Mounted::start(&["--mount-writer-timeout=1s", "--transaction-limit=50"]);
+    let daemon = Daemon::start(&cluster, 0);
+    let connection = daemon.open();
+    let run = |sql| connection.execute_batch(sql);
+    let insert = "INSERT INTO t VALUES (randomblob(40 * 4096))";
+    run("PRAGMA cache_size = 10; CREATE TABLE t (x); BEGIN").unwrap();
+    run(insert).unwrap();
+    assert_eq!(code(run(insert)), ffi::SQLITE_FULL);
+
+    run("BEGIN").and_then(|()| run(insert)).unwrap();
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (7)");
+    let error = until("a write fails", || {
+        run("UPDATE t SET x = randomblob(40 * 4096)").err()
+    });
+    assert_eq!(code::<()>(Err(error)), ffi::SQLITE_IOERR_WRITE);
+    assert!(daemon.log().contains("--mount-writer-timeout"));
+    assert!(connection.is_autocommit());
+    run(insert).unwrap();
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[2]]));
+}

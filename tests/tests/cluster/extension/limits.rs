@@ -71,11 +71,15 @@ fn idle_connections_keep_no_pins() {
     assert_eq!(connections[999].run("SELECT x FROM t"), "2");
 }
 
-/// A transaction of almost 256 MiB, which is the default limit, passes through a follower.
+/// A transaction of almost its limit of 256 MiB passes through a follower.
 #[test]
 #[ignore = "full size; run by `cargo xtask e2e`"]
 fn transaction_at_the_page_limit_needs_bounded_memory() {
-    let limits = ["--version-memory=8MiB", "--transaction-memory=2MiB"];
+    let limits = [
+        "--version-memory=8MiB",
+        "--transaction-memory=2MiB",
+        "--transaction-limit=65536",
+    ];
     let (mut cluster, library) = (Mounted::start(&limits), Library::new());
     let (_, follower) = cluster.leader_and_follower();
     let mut application = Stepped::start(&library, &cluster.marker(follower));

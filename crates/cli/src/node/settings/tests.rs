@@ -31,6 +31,19 @@ fn defaults_are_on_loopback() {
 }
 
 #[test]
+fn only_the_default_writer_timeout_is_extended_by_work() {
+    let seconds = |flags: &[&str]| {
+        let mount = settings(flags).unwrap().server.mounts.remove(0);
+        [mount.writer_timeout, mount.working_timeout].map(|time| time.as_secs())
+    };
+    assert_eq!(seconds(&["--mount=a"]), [30, 600]);
+    assert_eq!(
+        seconds(&["--mount=a", "--mount-writer-timeout=30s"]),
+        [30, 0]
+    );
+}
+
+#[test]
 fn the_allowed_origin_reaches_the_http_options() {
     for origin in ["*", "https://example.com:8443"] {
         let flag = format!("--http-allow-origin={origin}");

@@ -5,6 +5,7 @@ pub(super) mod chains;
 mod faults;
 mod leases;
 mod memory;
+mod migrations;
 mod named;
 mod reading;
 mod singletons;
