@@ -90,7 +90,7 @@ fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
         cluster.wait_until_ready();
         for leader in [0, 2] {
             make_leader(&mut cluster, leader);
-            if at == 1 {
+            if (at, leader) == (1, 2) {
                 // Only the new library asks for disk space, and only a new node reports it.
                 for connection in [&kept[1], &kept[4], &kept[5]] {
                     connection.run("CREATE TABLE large AS SELECT zeroblob(9e6); DROP TABLE large");
