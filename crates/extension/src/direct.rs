@@ -208,7 +208,8 @@ impl Connection {
     /// Records that the transaction writes a page, after at least `pages` distinct ones. Fails if
     /// it is known that it can't commit.
     pub fn note_write(&mut self, pages: usize) -> Result<()> {
-        if let Some(base) = self.base() {
+        // SQLite corrects the checksums in its WAL after the commit, and that must not fail.
+        if let Some(base) = self.base().filter(|_| self.holds_writer) {
             self.client.note_write(base)?;
         }
         self.client.check_page_limit(pages)

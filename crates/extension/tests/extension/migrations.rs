@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use rusqlite::ffi::{SQLITE_FULL, SQLITE_IOERR_WRITE};
+use sqlrep_extension::direct;
 use sqlrep_pages_wire::work::{REPORT_INTERVAL, Work};
 use sqlrep_pages_wire::{FailureKind, Response};
 
@@ -100,4 +101,19 @@ fn a_commit_without_disk_space_fails_before_it_sends_pages() {
     );
     let report = node.shared().reports.pop();
     assert!(matches!(report, Some(Work::Uploads(bytes)) if bytes >> 20 == 9));
+}
+
+#[test]
+fn a_write_through_fuse_is_reported_before_its_commit_but_not_afterwards() {
+    let node = Node::start();
+    let marker = direct::read_marker(&node.marker("app.db", |_| {})).unwrap();
+    let mut pages = direct::Connection::new(marker);
+    pages.begin(None).unwrap();
+    pages.reserve().unwrap();
+    node.repeat_until(|| pages.note_write(0).unwrap(), |it| !it.reports.is_empty());
+    pages.commit(1, |_| Ok(None)).unwrap();
+    node.shared().verdict = Some(failed(FailureKind::Conflict, "it was overtaken"));
+    let since = Instant::now();
+    node.wait_until(|_| since.elapsed() > REPORT_INTERVAL);
+    pages.note_write(0).unwrap();
 }
