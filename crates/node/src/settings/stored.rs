@@ -183,7 +183,7 @@ impl StoredSettings {
     /// get the same size, which fits in the spill file, unless earlier releases allowed more.
     pub(crate) fn with_default_page_limit(mut self, rules: Rules) -> Self {
         let earlier = ClusterSettings::default().sql.transaction_pages_max;
-        self.base.sql.transaction_pages_max = match rules == Rules::default() {
+        self.base.sql.transaction_pages_max = match rules >= Rules::V9 {
             true => earlier.max((2 << 30) / self.page_bytes.max(4096)),
             false => earlier,
         };
