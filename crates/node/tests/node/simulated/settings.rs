@@ -277,6 +277,8 @@ fn founding_members_can_be_restarted_with_matching_settings() {
             ("driver_foreign_keys", false),
             ("writers_wait", false),
         ]);
+        let limit = ("transaction_pages_max".to_owned(), "65536".to_owned());
+        world.cluster_settings.extend([limit]);
         let nodes = [world.start_one(0).await.unwrap(), second];
         assert_everywhere(&nodes, "writers_wait", false).await;
     });
