@@ -64,6 +64,8 @@ enum Source {
 #[derive(Default)]
 struct Choice {
     public: Option<String>,
+    /// The first identity of the last valid contents, which may be waiting for its approval.
+    first: String,
     /// Whether a new first identity has to wait for [`BackupKey::approve`].
     needs_approval: bool,
 }
@@ -128,17 +130,20 @@ fn load(path: &Path, choice: &Lock<Choice>) -> Result<Arc<Keys>, AccessError> {
     let key = BackupKey::parse(&sqlrep_access::read_text(path, FILE_BYTES_MAX)?, "");
     let keys = key.map_err(|error| invalid(error.to_string()))?.keys();
     let mut choice = choice.lock();
+    let first = &keys.pairs[0].public;
     match &choice.public {
-        // The file was overwritten or cut short, and couldn't read the newest backup files.
-        Some(used) if keys.find(used).is_none() => {
+        Some(used) if keys.find(used).is_some() && choice.needs_approval => {}
+        // The file was overwritten or cut short, and couldn't read the newest backup files. If it
+        // still begins with the waiting identity, the old one was pruned, and must encrypt no more.
+        Some(used) if keys.find(used).is_none() && *first != choice.first => {
             return Err(invalid(format!(
                 "it lacks the identity of {used}, which encrypts the backup; keep that identity \
                  after the new one"
             )));
         }
-        Some(_) if choice.needs_approval => {}
-        _ => choice.public = Some(keys.pairs[0].public.clone()),
+        _ => choice.public = Some(first.clone()),
     }
+    choice.first.clone_from(first);
     Ok(keys)
 }
 

@@ -1,9 +1,11 @@
 //! Looks at a backup's destination, so that a mistake is reported before any file is written.
 
+use super::SECRET;
 use super::config::{absolute, read_file};
 use crate::node::{FirstStart, FormError};
 use crate::replicas::variable;
 use crate::terminal;
+use sqlrep_backup::databases::read_manifest;
 use sqlrep_backup::rotation::{self, KeyUse};
 use sqlrep_backup::{BackupError, BackupKey, Destination, Provenance, list_files};
 use sqlrep_env::Env;
@@ -25,7 +27,7 @@ pub(super) fn normalize(flag: &str, url: &str) -> Result<String, String> {
     }
 }
 
-/// Checks that a restore has a backup that `key` decrypts, and that a new cluster has none. The
+/// Checks that a restore has a backup, that a new cluster has none, and that `key` decrypts it. The
 /// node repeats this, so a destination that can't be reached is only a warning.
 pub(super) fn check(
     first: &FirstStart,
@@ -33,30 +35,40 @@ pub(super) fn check(
     key: Option<&str>,
     is_service: bool,
 ) -> Result<(), String> {
-    let (url, must_exist) = match (first, backup) {
-        (FirstStart::Restore(url), _) => (&**url, true),
-        (FirstStart::Form, Some(url)) => (url, false),
+    let url = match (first, backup) {
+        (FirstStart::Restore(url), _) => &**url,
+        (_, Some(url)) => url,
         _ => return Ok(()),
     };
     let lookup = variables(is_service)?;
+    let is_join = matches!(first, FirstStart::Join(_));
     let inspect = async {
         let key = key.map(|key| BackupKey::parse(key, "")).transpose()?;
         let store = Destination::parse(url, &lookup)?
             .with_key(key.as_ref())
             .open()?;
-        Ok(match must_exist {
-            true if Provenance::read(&store).await?.owner.is_none() => {
-                Err(format!("{} has no backup to restore", store.name()))
-            }
-            false if !list_files(&*store).await?.is_empty() => {
-                Err(FormError::HasBackup(store.name()).to_string())
-            }
-            _ => Ok(()),
-        })
+        if *first == FirstStart::Form {
+            return Ok(match list_files(&*store).await?.is_empty() {
+                true => Ok(()),
+                false => Err(FormError::HasBackup(store.name()).to_string()),
+            });
+        }
+        if Provenance::read(&store).await?.owner.is_none() && !is_join {
+            return Ok(Err(format!("{} has no backup to restore", store.name())));
+        }
+        // During a rotation, the list of databases can have a newer key than the default database.
+        read_manifest(&*store, None, Env::real().clock).await?;
+        Ok(Ok(()))
     };
     let why = match runtime()?.block_on(async { tokio::time::timeout(WAIT_MAX, inspect).await }) {
         Ok(Ok(result)) => return result,
-        Ok(Err(error @ BackupError::Key { .. })) => return Err(error.to_string()),
+        Ok(Err(error @ BackupError::Key { .. })) => {
+            return Err(format!(
+                "{error}. If the key has been rotated, use the current {SECRET}"
+            ));
+        }
+        // A node can join without its backup, and then reports that itself.
+        _ if is_join => return Ok(()),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no result within {WAIT_MAX:?}"),
     };

@@ -79,7 +79,8 @@ fn import(from: &Path, directory: &Path, own: &str) -> Result<String, String> {
     {
         return Err(format!(
             "{} lacks this machine's newest backup key, so it may be outdated. If it is current, \
-             copy its machine's backup-key to the start of this machine's",
+             stop this node, copy that machine's backup-key to the start of this machine's, and \
+             start the node again",
             from.display()
         ));
     }

@@ -136,6 +136,9 @@ fn a_rotation_survives_failovers_and_stores_idle_data_again() {
     first.back_up("deleted", table);
     succeeds(first.run(&["db", "delete", "deleted"]));
 
+    let outdated = first.path("outdated-secret");
+    fs::copy(first.path("cluster-secret"), &outdated).unwrap();
+
     // The leader doesn't use a key that its successor lacks.
     succeeds(first.renew(&["backup-key", "--new"]));
     first.wait_for_status("different backup keys");
@@ -167,6 +170,9 @@ fn a_rotation_survives_failovers_and_stores_idle_data_again() {
     }
     first.node.kill();
     second.node.kill();
+
+    let join = ["--join", &first.node.raft, "--secret", &outdated];
+    fails(&Machine::new().init(&join), "use the current");
 
     let new = first.path("new-key");
     fs::write(&new, BackupKey::identities_in(&keys)[0].1).unwrap();

@@ -258,6 +258,13 @@ async fn a_key_file_is_reloaded_only_if_it_is_whole_and_has_the_key_in_use() {
     assert!(encrypts_for(&new) && !encrypts_for(&old));
     write(&new).await;
     assert_eq!(keyring.state().all, [public_key(&new)]);
+
+    // A machine that catches up after the others have pruned their keys gets no approval.
+    let next = generate_age_key();
+    write(&format!("{next}{new}")).await;
+    assert!(encrypts_for(&new));
+    write(&next).await;
+    assert!(encrypts_for(&next) && keyring.reload_failure().is_none());
 }
 
 #[tokio::test]
