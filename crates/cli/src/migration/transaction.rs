@@ -72,7 +72,8 @@ impl Transaction<'_> {
         match self.attempt(database, Some(&new))? {
             Outcome::Violated(new) => Err(format!(
                 "{VIOLATED}: the script would leave {}. All of it runs with foreign keys off, so \
-                 nothing cascades; rebuild tables and change rows in separate migrations",
+                 nothing cascades; check that each parent table keeps its name and its rows, and \
+                 rebuild tables and change rows in separate migrations",
                 violations::describe(&new)?.unwrap_or_default()
             )),
             outcome => Ok(outcome.is_committed()),

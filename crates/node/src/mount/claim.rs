@@ -230,7 +230,8 @@ impl Claim {
                     client = %client.description,
                     ?limit,
                     held = ?since.elapsed(),
-                    "took the writer from a transaction that reached --mount-writer-timeout"
+                    "took the writer from a transaction that was idle or open for too long; \
+                     --mount-writer-timeout sets another limit"
                 );
             }
             mounts.forget_writer_process(&client);
