@@ -37,8 +37,7 @@ pub(super) fn check(
     Err(format!(
         "--secret differs from the configuration in {}: {}. sqlrep init replaces no file. To use \
          the secret, move the directory's files away, keep them for their backup key, and repeat \
-         the command. To use those files, omit --secret. To take only newer backup keys, run \
-         sqlrep init backup-key --from",
+         the command. To use those files, omit --secret",
         directory.display(),
         different.join(", ")
     ))

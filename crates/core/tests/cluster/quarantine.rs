@@ -205,6 +205,7 @@ async fn leader_that_fails_during_a_change_of_the_settings_reports_no_conflict()
     old.push("a").await.unwrap();
     *old.machine.failing.lock().unwrap() = Some((1, Retry::Useless));
     old.machine.fails_to_finish.store(true, Ordering::Relaxed);
-    let change = (old.member).change_settings("same".into(), "other".into(), 30 * SECOND);
+    let current = format!("of {}", old.id).into();
+    let change = (old.member).change_settings(current, "other".into(), 30 * SECOND);
     change.await.unwrap();
 }

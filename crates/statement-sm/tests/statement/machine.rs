@@ -402,10 +402,10 @@ fn the_replies_of_one_entry_are_bounded_together() {
 #[test]
 fn a_body_of_another_release_is_not_skipped() {
     let fixture = Fixture::new(14);
-    let body = Bytes::from_static(&[9, 1, 2, 3]);
+    let body = Bytes::from_static(&[99, 1, 2, 3]);
     let error = fixture.prepare(1, &body).unwrap_err();
     assert_eq!(error.retry, sqlrep_core::Retry::Useless);
-    assert!(error.to_string().contains("format 9"), "{error}");
+    assert!(error.to_string().contains("format 99"), "{error}");
 }
 
 /// Requests that `core` marks as skipped, because it already has their replies, are not executed.
