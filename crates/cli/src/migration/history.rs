@@ -95,7 +95,8 @@ impl History {
         }
         let mut others = BTreeSet::from_iter(recorded.iter().flatten());
         let count = self.names.iter().take_while(|it| others.remove(it)).count();
-        let unknown = others.iter().find(|it| !self.names.contains(it));
+        let pending = BTreeSet::from_iter(&self.names[count..]);
+        let unknown = others.difference(&pending).next();
         match (self.names.get(count), unknown, others.first()) {
             (Some(next), Some(unknown), _) => Err(format!(
                 "the database has {unknown}, which isn't in the directory, and lacks {next}; \

@@ -4,7 +4,7 @@
 //! and skipping it could be wrong.
 
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -143,19 +143,20 @@ fn order_by_number(mut entries: Vec<Entry>) -> Result<Vec<Entry>, String> {
     }
 }
 
-fn order_by_journal(mut entries: Vec<Entry>, journal: &str) -> Result<Vec<Entry>, String> {
+fn order_by_journal(entries: Vec<Entry>, journal: &str) -> Result<Vec<Entry>, String> {
     let journal: Journal = serde_json::from_str(journal.trim_start_matches('\u{feff}'))
         .map_err(|error| format!("invalid {JOURNAL}: {error}"))?;
+    let mut entries = BTreeMap::from_iter(entries.into_iter().map(|it| (it.name.clone(), it)));
     let mut ordered = Vec::new();
     for JournalEntry { tag } in journal.entries {
         let name = format!("{tag}.sql");
-        let Some(at) = entries.iter().position(|it| it.name == name) else {
+        let Some(entry) = entries.remove(&name) else {
             return Err(format!("{name} is missing, or {JOURNAL} lists it twice"));
         };
-        ordered.push(entries.remove(at));
+        ordered.push(entry);
     }
-    match entries.first() {
-        Some(Entry { name, .. }) => Err(format!(
+    match entries.keys().next() {
+        Some(name) => Err(format!(
             "{JOURNAL} doesn't list {name}; add it there, or move it elsewhere"
         )),
         None => Ok(ordered),
