@@ -34,6 +34,11 @@ pub(crate) fn ignored_foreign_keys(sql: &str) -> Option<bool> {
     [false, true].into_iter().find(matches)
 }
 
+/// Returns whether the last parameter has this name.
+fn ends_with(parameters: &[Parameter], name: &str) -> bool {
+    matches!(parameters.last(), Some(Parameter::Named(last, _)) if last == name)
+}
+
 /// Renames the last parameter if it has the name `from`.
 fn rename_last(parameters: &mut [Parameter], from: &str, to: &str) {
     if let Some(Parameter::Named(name, _)) = parameters.last_mut()

@@ -19,7 +19,7 @@ const BLOB: char = 'b';
 
 /// Whether a statement with these parameters requests the bytes.
 pub(crate) fn is_requested(parameters: &[Parameter]) -> bool {
-    matches!(parameters.last(), Some(Parameter::Named(name, _)) if name == NAME)
+    super::ends_with(parameters, NAME)
 }
 
 /// Keeps a client's parameters from being read as the request.

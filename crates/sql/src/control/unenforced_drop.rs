@@ -13,7 +13,7 @@ const ESCAPED_NAME: &str = "\0DROP";
 
 /// Whether a statement with these parameters has the mark.
 pub(crate) fn is_marked(parameters: &[Parameter]) -> bool {
-    matches!(parameters.last(), Some(Parameter::Named(name, _)) if name == NAME)
+    super::ends_with(parameters, NAME)
 }
 
 /// Keeps a client's parameters from being read as the mark.

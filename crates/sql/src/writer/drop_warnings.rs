@@ -18,6 +18,8 @@ const REFERENCES_MAX: usize = 1024;
 /// Lists the foreign keys of other tables that refer to the table `?1`, or with `?2` only those
 /// with an ON DELETE action. Each row has the table, and a query that finds a referring row. The
 /// pragma is slow, so it runs only on definitions that may contain the name.
+///
+/// `ACTION_QUERIES` is similar, but earlier rules run that query, so it must not change.
 const REFERENCES: &str = "SELECT s.name, format('SELECT 1 FROM main.\"%w\" WHERE %s AND EXISTS \
     (SELECT 1 FROM main.\"%w\")', s.name, \
     group_concat(format('\"%w\" IS NOT NULL', k.\"from\"), ' AND '), ?1) \
