@@ -86,3 +86,16 @@ pub use ffi::linked::register;
 /// libraries for its target.
 #[cfg(not(shared_library))]
 pub static LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/library"));
+
+/// Returns the Rust target and the contents of each embedded library, starting with [`LIBRARY`].
+#[cfg(not(shared_library))]
+#[doc(hidden)]
+pub fn libraries() -> Vec<(&'static str, &'static [u8])> {
+    static SECOND: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/second-library"));
+    let mut all = vec![
+        (env!("LIBRARY_TARGET"), LIBRARY),
+        (env!("SECOND_LIBRARY_TARGET"), SECOND),
+    ];
+    all.retain(|(_, contents)| !contents.is_empty());
+    all
+}
