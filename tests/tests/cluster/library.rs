@@ -70,3 +70,17 @@ fn run_keeps_libuv_from_bypassing_the_library_unless_told_otherwise() {
         assert_eq!(run(command, "").out, expected);
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn library_for_a_named_c_library_is_never_another_one() {
+    let home = tempfile::tempdir().unwrap();
+    let embedded = sqlrep_extension::libraries();
+    for (libc, suffix) in [("glibc", "-gnu"), ("musl", "-musl")] {
+        let run = sqlrep_in(home.path(), &["library", "--libc", libc, libc]);
+        let expected = embedded.iter().find(|it| it.0.ends_with(suffix));
+        let written = fs::read(home.path().join(libc)).ok();
+        assert!(written.as_deref() == expected.map(|it| it.1), "{run:?}");
+        assert_eq!(run.err.contains("has no libsqlrep"), expected.is_none());
+    }
+}

@@ -1,11 +1,16 @@
 //! `sqlrep library` and `sqlrep run`, which provide the SQLite extension that the binary embeds.
 
+mod elf;
+mod embedded;
+mod program;
+
 use crate::exit::Exit;
 #[cfg(target_os = "linux")]
 use crate::supervisor;
 use crate::terminal;
 use clap::Args;
-use sqlrep_extension::LIBRARY;
+use embedded::{Embedded, Libc};
+use program::Program;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, Permissions};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -29,6 +34,9 @@ const NODE_HOOK_NAME: &str = "node_hook.cjs";
 pub(crate) struct LibraryArguments {
     /// The file or directory to write the library to [default: a cache directory]
     path: Option<PathBuf>,
+    /// The application's C library [default: that of this system, or else glibc]
+    #[arg(long, value_enum)]
+    libc: Option<Libc>,
 }
 
 #[derive(Debug, Args)]
@@ -48,15 +56,19 @@ pub(crate) struct RunArguments {
 
 /// Runs `sqlrep library`, which writes the library and prints its path.
 pub(crate) fn library(arguments: &LibraryArguments) -> Exit {
-    let path = check_embedded().and_then(|()| match &arguments.path {
-        None => install_in_cache(),
+    let library = match arguments.libc {
+        Some(libc) => Embedded::requiring(libc),
+        None => Embedded::preferring(Libc::of_system()),
+    };
+    let path = library.and_then(|library| match &arguments.path {
+        None => install_in_cache(library.contents),
         Some(path) => {
             let is_directory = path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
             let path = match is_directory {
                 true => path.join(FILE_NAME),
                 false => path.clone(),
             };
-            write_file(&path, LIBRARY).map(|()| path)
+            write_file(&path, library.contents).map(|()| path)
         }
     });
     terminal::print_result(path.map(|path| format!("{}\n", path.display())))
@@ -72,7 +84,7 @@ pub(crate) fn run(arguments: &RunArguments) -> Exit {
         );
         return Exit::Failed;
     }
-    let library = match check_embedded().and_then(|()| install_in_cache()) {
+    let library = match install_for(&arguments.command[0]) {
         Ok(library) => library,
         Err(error) => {
             terminal::error(error);
@@ -145,14 +157,24 @@ impl supervisor::Subject for Preloaded<'_> {
     }
 }
 
-fn check_embedded() -> io::Result<()> {
-    match LIBRARY.is_empty() {
-        true => Err(io::Error::other(
-            "this binary was built without libsqlrep, because its toolchain can't link shared \
-             libraries; use a binary that was built on the application's platform",
-        )),
-        false => Ok(()),
+/// Stores the library that fits `command`, and returns its path.
+fn install_for(command: &OsStr) -> io::Result<PathBuf> {
+    let programs = Program::started_by(command);
+    // The command can itself be a loader.
+    let libc = Libc::of_loader(programs.first().map_or(Path::new(command), |it| &it.loader));
+    let library = Embedded::preferring(libc.unwrap_or_else(Libc::of_system))?;
+    let stored = install_in_cache(library.contents)?;
+    for program in &programs {
+        library.check(program, &stored)?;
     }
+    // A static program may not need the library, but it may start programs that do.
+    if libc.is_none()
+        && let Some(shell) = Program::shell()
+        && let Err(error) = library.check(&shell, &stored)
+    {
+        terminal::note(&format!("warning: child processes such as {error}\n"));
+    }
+    Ok(stored)
 }
 
 /// Returns the value of a variable that is a list of words, with one more word.
@@ -167,13 +189,13 @@ fn appended(variable: &str, word: &OsStr) -> OsString {
 
 /// Writes the library and the Node.js hook to the first usable cache directory, and returns the
 /// library's path. Each build has its own subdirectory, so running programs keep their version.
-fn install_in_cache() -> io::Result<PathBuf> {
+fn install_in_cache(contents: &[u8]) -> io::Result<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let [cache_home, home] =
         ["XDG_CACHE_HOME", "HOME"].map(|name| env::var_os(name).map(PathBuf::from));
     let mut causes = Vec::new();
     for cache in cache_candidates(user, cache_home, home) {
-        match install_in(&cache, user) {
+        match install_in(&cache, user, contents) {
             Ok(library) => return Ok(library),
             Err(error) => causes.push(format!("{}: {error}", cache.display())),
         }
@@ -196,7 +218,7 @@ fn cache_candidates(user: u32, cache_home: Option<PathBuf>, home: Option<PathBuf
     caches.chain([temporary]).collect()
 }
 
-fn install_in(cache: &Path, user: u32) -> io::Result<PathBuf> {
+fn install_in(cache: &Path, user: u32, contents: &[u8]) -> io::Result<PathBuf> {
     // LD_PRELOAD has no quoting, and it expands names that start with a dollar sign.
     let is_special = |letter: char| letter.is_whitespace() || ":$\"".contains(letter);
     if !cache.is_absolute() || cache.to_string_lossy().contains(is_special) {
@@ -210,7 +232,7 @@ fn install_in(cache: &Path, user: u32) -> io::Result<PathBuf> {
         return Err(io::Error::other("other users can write to the directory"));
     }
     let mut hasher = DefaultHasher::new();
-    (LIBRARY, NODE_HOOK).hash(&mut hasher);
+    (contents, NODE_HOOK).hash(&mut hasher);
     let directory = cache.join(format!("{:016x}", hasher.finish()));
     directories.create(&directory)?;
     // The umask must not hide the library from a program that changes its user.
@@ -221,7 +243,7 @@ fn install_in(cache: &Path, user: u32) -> io::Result<PathBuf> {
     }
     write_file(&directory.join(NODE_HOOK_NAME), NODE_HOOK.as_bytes())?;
     let library = directory.join(FILE_NAME);
-    write_file(&library, LIBRARY)?;
+    write_file(&library, contents)?;
     Ok(library)
 }
 
@@ -263,7 +285,8 @@ mod tests {
     fn other_users_can_reach_the_library_in_the_cache() {
         let cache = tempfile::tempdir().unwrap();
         fs::set_permissions(&cache, Permissions::from_mode(0o700)).unwrap();
-        let library = install_in(cache.path(), rustix::process::geteuid().as_raw()).unwrap();
+        let user = rustix::process::geteuid().as_raw();
+        let library = install_in(cache.path(), user, b"library").unwrap();
         for path in library.ancestors().take(3) {
             assert_eq!(fs::metadata(path).unwrap().mode() & 0o777, 0o755);
         }
