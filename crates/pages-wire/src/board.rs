@@ -20,7 +20,7 @@
 //! drops the older pins of connections whose slots are 0, and only then reports a commit. Either
 //! side therefore sees the other's write. Correctness doesn't depend on this order, because every
 //! read names its state. The node sets the counter to 0 while it must not serve reads, and when it
-//! stops.
+//! stops. Counter values have no order.
 //!
 //! A pin from a linearizable request is compared with the word at offset 24 instead. The node
 //! clears that word before any node can expose a newer state, and gives such a pin a counter only

@@ -6,7 +6,10 @@
 //! node clears the slots of the pages that have changed.
 //!
 //! There are no locks. The digest covers the generation, the page number, the index and the image,
-//! so a client that copies a slot while the node writes it sees a miss.
+//! so a client that copies a slot while the node writes it sees a miss. That holds in any order
+//! of the loads and stores, so they need no fences either. Only the clearing of a slot must be
+//! visible in time: a client learns of a state through its socket, and the kernel's lock on that
+//! socket orders the node's earlier stores before the client's later loads.
 
 use crate::{State, page_digest};
 

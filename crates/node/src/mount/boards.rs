@@ -7,6 +7,19 @@
 //!
 //! Invariant (safety rule 48: read leases): the counter for linearizable reads is 0 unless its
 //! state contains the frontier.
+//!
+//! # Memory ordering
+//!
+//! `pwrite` and `pread` are plain copies on the calling thread, and promise neither of the
+//! following properties, least of all on ARM.
+//!
+//! - Order. A fence follows each write of the counters, so the write is visible before the node
+//!   acknowledges an entry, reports a commit or reads a slot. A client sets its slot and reads the
+//!   counter with `SeqCst`. Either it sees the new counter, or the node sees the active slot.
+//! - Atomicity. A client may see a mix of the bytes of two counters. If the mix equals one of the
+//!   two, the read is like one before or after the write. [`next_counter`] keeps it from equaling
+//!   an older counter. A client relies on only one of the two words, and only one byte of a slot
+//!   ever changes.
 
 use super::stopped;
 use crate::machine::Member;
@@ -15,6 +28,7 @@ use sqlrep_pages_wire::board;
 use sqlrep_store::{Checksum, Pin, PinKind, Store};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -79,6 +93,12 @@ fn identity(pin: &Pin) -> (u64, Checksum) {
     (pin.generation(), pin.end().checksum)
 }
 
+/// Returns an unused counter. With a step of 1, a half-cleared 0x0101 could read as 0x0100.
+/// This step spreads the counters over all 64 bits, and is odd, so that none repeats.
+fn next_counter(counter: u64) -> u64 {
+    counter.wrapping_add(0x9e37_79b9_7f4a_7c15)
+}
+
 fn is_idle(file: &dyn BoardFile, slot: u32) -> bool {
     let mut word = [0; 8];
     file.read_at(board::slot_offset(slot), &mut word).is_ok() && word == [0; 8]
@@ -92,6 +112,7 @@ impl Board {
             // After a failure, clients notice a change only when their leases expire.
             let words = counters.map(u64::to_le_bytes);
             let written = (self.file).write_at(board::COUNTER_OFFSET, words.as_flattened());
+            fence(Ordering::SeqCst);
             self.written = written.ok().map(|()| counters);
         }
     }
@@ -106,7 +127,8 @@ impl State {
 
     fn set_current(&mut self, current: Option<(u64, Checksum)>) {
         if self.current != current {
-            (self.current, self.counter, self.leased) = (current, self.counter + 1, None);
+            (self.current, self.leased) = (current, None);
+            self.counter = next_counter(self.counter);
         }
     }
 
@@ -339,5 +361,28 @@ async fn follow_quarantines(member: &Member, boards: &Boards, board: BoardId) {
         boards.state().invalidate();
         boards.sweep(board);
         sleep(SWEEP_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::next_counter;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn a_partly_written_counter_is_never_an_older_one() {
+        let (mut older, mut old) = (BTreeSet::new(), next_counter(0));
+        for _ in 0..1000 {
+            let new = next_counter(old);
+            for written in 0..=u8::MAX {
+                let mask = u64::from_le_bytes(std::array::from_fn(|at| (written >> at) & 1)) * 0xff;
+                for (from, to) in [(old, new), (old, 0)] {
+                    let torn = (from & !mask) | (to & mask);
+                    assert!(!older.contains(&torn), "{from:x} to {to:x}: {torn:x}");
+                }
+            }
+            older.insert(old);
+            old = new;
+        }
     }
 }

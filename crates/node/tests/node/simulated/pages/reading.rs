@@ -99,7 +99,7 @@ fn board_announces_changes_and_idle_connections_lose_their_pins() {
         assert_eq!(pins(), 0.0);
 
         let pinned = active.begin(Level::Local).await.unwrap();
-        assert!(pinned.counter > before && counter(active) == 11);
+        assert!(![0, before].contains(&pinned.counter) && counter(active) == 11);
         write(&nodes[leader], INCREMENT.to_owned()).await;
         sleep(SECOND).await;
         assert_ne!(board.counter(), pinned.counter);
