@@ -1,7 +1,7 @@
 //! Short runs of `sqlrep bench`. Every measurement must have a row with its unit, durability and
 //! target.
 
-use crate::command::{Run, sqlrep};
+use crate::command::{Run, binary, sqlrep};
 use crate::waiting::until;
 use serde_json::Value;
 use std::sync::{Mutex, PoisonError};
@@ -168,7 +168,7 @@ fn reads_kills_and_restart_report_their_figures() {
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn tls_and_users_report_figures_and_releases_prints_a_notice() {
-    let beside = format!("--beside={}", env!("CARGO_BIN_EXE_sqlrep"));
+    let beside = format!("--beside={}", binary());
     let run = bench(&["http", "--only=secured,releases", &beside]);
     for expected in [
         "INSERT: over TLS / in the clear",
@@ -492,7 +492,7 @@ fn disturb_comparison(wrapper: &str, action: &str) -> (Option<i32>, String) {
     std::fs::write(path("sql"), "CREATE TABLE IF NOT EXISTS t (x)").unwrap();
     let mut command = sqlrep_launcher::clean_command(wrapper);
     command
-        .args([env!("CARGO_BIN_EXE_sqlrep"), "bench", "compare"])
+        .args([binary(), "bench", "compare"])
         .args(["--script=sql", "--html=html", "--rounds=3", "--slice-ms=50"])
         .current_dir(&temp_dir)
         .stdout(File::create(path("out")).unwrap())

@@ -2,13 +2,23 @@
 
 use crate::waiting::LIMIT;
 use sqlrep_launcher::{Process, clean_command};
+use std::env;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-/// Path of the `sqlrep` binary under test.
-pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_sqlrep");
+/// Returns the path of the binary under test. `SQLREP_TEST_PROGRAM` substitutes another build.
+pub(crate) fn binary() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| match env::var("SQLREP_TEST_PROGRAM") {
+        Err(env::VarError::NotPresent) => env!("CARGO_BIN_EXE_sqlrep").to_owned(),
+        // Tests change their directory, and the manual's commands find the binary by its name.
+        Ok(path) if path.starts_with('/') && path.ends_with("/sqlrep") => path,
+        other => panic!("invalid SQLREP_TEST_PROGRAM {other:?}: expected /DIRECTORY/sqlrep"),
+    });
+    &PATH
+}
 
 /// Settings that make the tests faster.
 pub(crate) const TEST_ENVIRONMENT: [(&str, &str); 2] = [
@@ -29,7 +39,7 @@ pub(crate) struct Run {
 
 /// Returns a command for `sqlrep` that has [`TEST_ENVIRONMENT`] and inherits no other setting.
 pub(crate) fn program() -> Command {
-    let mut command = clean_command(BINARY);
+    let mut command = clean_command(binary());
     command.envs(TEST_ENVIRONMENT);
     command
 }

@@ -2,7 +2,7 @@
 //! data.
 
 use crate::cluster::Cluster;
-use crate::command::{Run, run};
+use crate::command::{Run, binary, run};
 use crate::invalid_input::{assert_fails, copy_directory};
 use crate::process::NodeProcess;
 use serde_json::json;
@@ -91,7 +91,7 @@ fn unwritable_directory_is_rejected_with_advice() {
     let temp_dir = tempfile::tempdir().unwrap();
     set_permissions(temp_dir.path(), 0o755);
     let program = temp_dir.path().join("sqlrep");
-    std::fs::copy(env!("CARGO_BIN_EXE_sqlrep"), &program).unwrap();
+    std::fs::copy(binary(), &program).unwrap();
     set_permissions(&program, 0o755);
     let cluster = Cluster::new(1);
     let mut node = cluster.new_node(1);

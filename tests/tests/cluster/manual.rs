@@ -8,7 +8,7 @@
 //! ports 4001 to 4006 are replaced with free ports. The tests need `bash`, `curl` and `python3`.
 
 use crate::cluster::Cluster;
-use crate::command::{BINARY, program};
+use crate::command::{binary, program};
 use crate::process::free_addresses;
 use crate::waiting::until;
 use rusqlite::Connection;
@@ -110,7 +110,7 @@ impl Terminal {
 
     fn open(addresses: Vec<String>) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let binaries = Path::new(env!("CARGO_BIN_EXE_sqlrep")).parent().unwrap();
+        let binaries = Path::new(binary()).parent().unwrap();
         let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
         let mut bash = Command::new("bash");
         for (name, value) in program().get_envs() {
@@ -331,7 +331,7 @@ fn migration_from_rqlite_runs_from_start_to_end() {
 /// `cargo xtask replicas` sets `LITESTREAM_BIN`. Without it, sqlrep runs under Litestream's name.
 #[test]
 fn litestream_guide_runs_from_start_to_end() {
-    let litestream = std::env::var_os("LITESTREAM_BIN").unwrap_or_else(|| BINARY.into());
+    let litestream = std::env::var_os("LITESTREAM_BIN").unwrap_or_else(|| binary().into());
     let mut terminal = Terminal::open(free_addresses(2));
     let link = terminal.directory.path().join("litestream");
     std::os::unix::fs::symlink(litestream, link).unwrap();

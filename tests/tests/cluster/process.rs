@@ -1,7 +1,7 @@
 //! A node under test: a `sqlrep-launcher` process together with its client and its captured log.
 
 use crate::client::Client;
-use crate::command::{BINARY, Run, TEST_ENVIRONMENT, run};
+use crate::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::exits::{self, Watched};
 use crate::mode::mode;
 use crate::waiting::LIMIT;
@@ -50,7 +50,7 @@ impl NodeProcess {
     /// Like [`command`](Self::command), but with another node name. With `None`, the node uses the
     /// name in its data directory.
     pub(crate) fn command_as(&self, name: Option<&str>, more: &[String]) -> Command {
-        let mut command = self.command_line(name, more).build(BINARY);
+        let mut command = self.command_line(name, more).build(binary());
         command.envs(TEST_ENVIRONMENT);
         command.envs(self.environment.clone());
         command

@@ -4,7 +4,7 @@
 use super::mounted::Mounted;
 use super::{directory, named};
 use crate::cluster::Cluster;
-use crate::command::{program, run, sqlrep};
+use crate::command::{binary, program, run, sqlrep};
 use crate::waiting::until;
 use rustix::process::{Pid, kill_process};
 use serde_json::json;
@@ -212,7 +212,7 @@ fn the_program_decides_the_exit_code_and_a_mistake_is_named() {
     let directory = directory::directory(&cluster, 0);
     let other = directory.with_extension("other");
     fs::write(&other, "text").unwrap();
-    let nested = [env!("CARGO_BIN_EXE_sqlrep"), "run", "--singleton=a", "true"];
+    let nested = [binary(), "run", "--singleton=a", "true"];
     for (mount, words, code, text) in [
         (
             &directory,

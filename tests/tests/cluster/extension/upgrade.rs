@@ -6,7 +6,7 @@ use super::chains::{Bank, CHAINED, CHAINED_COMMITS, wait_for_commits};
 use super::directory::{READ, directory, wait_for_files};
 use super::mounted::metric;
 use crate::cluster::Cluster;
-use crate::command::run;
+use crate::command::{binary, run};
 use crate::upgrade::{FIFTH, FOURTH, THIRD, make_leader, released_program};
 use crate::waiting::until;
 use serde_json::json;
@@ -31,7 +31,7 @@ fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBu
     if program.as_ref() != released_program(THIRD) {
         flags.push("--mount-reads=lease".to_owned());
     }
-    if program.as_ref() == env!("CARGO_BIN_EXE_sqlrep") {
+    if program.as_ref() == binary() {
         flags.push(CHAINED.to_owned());
     }
     if flags.iter().any(|flag| flag == "--databases") {
@@ -66,10 +66,7 @@ fn libraries_of_both_releases_write_during_an_upgrade_from_8232460() {
 }
 
 fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
-    let (old, new) = (
-        released_program(release),
-        env!("CARGO_BIN_EXE_sqlrep").into(),
-    );
+    let (old, new) = (released_program(release), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
     cluster.wait_until_ready();
@@ -124,10 +121,7 @@ fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_8232460() {
 }
 
 fn a_mounted_directory_serves_both_libraries_during_an_upgrade(release: &str) {
-    let (old, new) = (
-        released_program(release),
-        env!("CARGO_BIN_EXE_sqlrep").into(),
-    );
+    let (old, new) = (released_program(release), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page", "--databases"]);
     let directories = [0, 1, 2].map(|at| {
         spawn(&mut cluster, at, &old);
@@ -195,7 +189,7 @@ fn a_singleton_rejects_the_nodes_and_the_library_of_cc58f3e() {
             "{ran:?}"
         );
         assert!(cluster.nodes[at].stop().success());
-        spawn(&mut cluster, at, env!("CARGO_BIN_EXE_sqlrep"));
+        spawn(&mut cluster, at, binary());
     }
     cluster.wait_until_ready();
     assert_eq!(attempt(&[]).code, Some(0));
@@ -222,10 +216,7 @@ fn a_singleton_rejects_the_nodes_and_the_library_of_cc58f3e() {
 #[test]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn commits_are_chained_only_without_nodes_of_cc58f3e_and_include_its_library() {
-    let (old, new) = (
-        released_program(FOURTH),
-        env!("CARGO_BIN_EXE_sqlrep").into(),
-    );
+    let (old, new) = (released_program(FOURTH), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [(0, &new), (1, &new), (2, &old)].map(|(at, it)| spawn(&mut cluster, at, it));
     cluster.wait_until_ready();

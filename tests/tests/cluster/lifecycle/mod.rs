@@ -5,7 +5,7 @@ mod restores;
 mod secrets;
 mod users;
 
-use crate::command::{BINARY, Run, TEST_ENVIRONMENT, run};
+use crate::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::process::{NodeProcess, free_addresses};
 use crate::waiting::until;
 use sqlrep_launcher::clean_command;
@@ -38,7 +38,7 @@ impl Machine {
         let node = NodeProcess::new(1, root.path(), &addresses[0], &addresses[1]);
         Self {
             node,
-            program: BINARY.into(),
+            program: binary().into(),
             root,
         }
     }

@@ -3,7 +3,7 @@
 use super::{FIFTH, FOURTH, released_program};
 use crate::backups::restore;
 use crate::cluster::Cluster;
-use crate::command::{BINARY, Run, TEST_ENVIRONMENT, run};
+use crate::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::lifecycle::{Machine, fails, succeeds};
 use crate::process::NodeProcess;
 use crate::waiting::until;
@@ -56,7 +56,7 @@ fn the_files_of_8232460_serve_an_upgrade_a_new_machine_and_a_restore() {
 }
 
 fn the_files_serve_an_upgrade_a_new_machine_and_a_restore(release: &str) {
-    let (old, new) = (&*released_program(release), OsStr::new(BINARY));
+    let (old, new) = (&*released_program(release), OsStr::new(binary()));
     let (mut cluster, backup) = (Cluster::new(3), tempfile::tempdir().unwrap());
     let nodes = &mut cluster.nodes;
     init(
@@ -105,7 +105,7 @@ fn users_need_upgraded_members_and_cc58f3e_still_restores_the_data() {
     second.join(&first);
     fails(&first.run(&["users", "add", "app"]), "upgrade it first");
     second.node.stop();
-    second.program = BINARY.into();
+    second.program = binary().into();
     second.start(&[]);
     succeeds(second.run(&["users", "add", "app"]));
     second.node.stop();
