@@ -2,6 +2,9 @@
 //!
 //! All databases of a process share one watcher, because each watcher needs a thread and one of the
 //! user's few inotify instances. An event wakes only the database whose file it names.
+//!
+//! macOS and the BSDs poll instead. FSEvents can delay a notification until the writer closes the
+//! file. kqueue needs a descriptor of each file, and closing that would release SQLite's locks.
 
 use crate::restore::parent_directory;
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
@@ -70,9 +73,11 @@ impl ChangeWatcher {
         let mut this = Self {
             changed: Arc::default(),
             files: Vec::new(),
-            is_watching: true,
+            is_watching: cfg!(any(target_os = "linux", target_os = "android", windows)),
         };
-        if let Err(error) = files.iter().try_for_each(|file| this.add(file)) {
+        if this.is_watching
+            && let Err(error) = files.iter().try_for_each(|file| this.add(file))
+        {
             tracing::warn!(
                 %error,
                 "failed to watch the database directory for changes; polling instead"
