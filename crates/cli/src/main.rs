@@ -10,5 +10,7 @@ fn main() -> std::process::ExitCode {
     sqlrep_service::release::set_commit(env!("SOURCE_COMMIT"));
     #[cfg(target_os = "linux")]
     sqlrep_cli::set_page_release(sqlrep_vfs::release_freed_pages);
+    #[cfg(not(target_os = "linux"))]
+    sqlrep_cli::set_page_release(|| Err(std::io::Error::other("that requires Linux")));
     sqlrep_cli::run(std::env::args_os())
 }

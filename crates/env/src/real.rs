@@ -38,9 +38,15 @@ impl Clock for SystemClock {
         UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    #[cfg(target_os = "linux")]
+    // FreeBSD has clocks of both names, but they stop while the machine is suspended.
+    #[cfg(any(target_os = "linux", target_os = "macos"))]
     fn continuous(&self) -> Option<Moment> {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        #[cfg(target_os = "linux")]
+        let clock = rustix::time::ClockId::Boottime;
+        // `Instant` uses `CLOCK_UPTIME_RAW`, which excludes sleep.
+        #[cfg(target_os = "macos")]
+        let clock = rustix::time::ClockId::Monotonic;
+        let now = rustix::time::clock_gettime(clock);
         Duration::try_from(now).ok().map(Moment)
     }
 }

@@ -13,7 +13,7 @@ use sqlrep_pages_wire::{
 };
 
 use crate::error::{Error, Result};
-use crate::ffi::shared::continuous_time;
+use crate::ffi::clock::continuous_time;
 use crate::generation::GENERATION;
 use crate::link::Link;
 use crate::process::DatabaseId;

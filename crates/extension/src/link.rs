@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use sqlrep_pages_wire::{Level, Message, Pinned, Request, State, Welcome, board, read_message};
 
 use crate::board::{Board, SharedCache};
-use crate::ffi::os;
-use crate::ffi::shared::{self, continuous_time};
+use crate::ffi::clock::continuous_time;
+use crate::ffi::{os, shared};
 use crate::process::{self, DatabaseId, Owner};
 
 /// Size of the receive buffer, and the size to which an idle link reduces its other buffer.

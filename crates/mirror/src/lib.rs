@@ -24,6 +24,9 @@
 //! on Linux and macOS. This crate does not depend on where the pages come from.
 #![forbid(unsafe_code)]
 
+#[cfg(windows)]
+compile_error!("sqlrep needs Unix sockets and file descriptors; on Windows, build it in WSL 2");
+
 mod error;
 mod marker;
 mod mirror;

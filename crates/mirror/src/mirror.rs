@@ -70,6 +70,12 @@ impl Mirror {
     ///
     /// See [`MirrorError`].
     pub fn open(path: &Path, cluster: &str, page_bytes: u32) -> Result<Self, MirrorError> {
+        if cfg!(target_os = "openbsd") {
+            let why = "a mirror requires that writes to a file appear in its mappings, which \
+                       OpenBSD doesn't guarantee; use a mount instead";
+            let (path, source) = (path.to_owned(), std::io::Error::other(why));
+            return Err(MirrorError::File { path, source });
+        }
         let marker = marker::claim(path, cluster)?;
         marker::create_private(path)?;
         let connection = Connection::open(path)?;

@@ -4,14 +4,14 @@
 //! The record is an extended attribute, so it follows a renamed file and leaves the contents
 //! unchanged. A failure isn't an error: the file's origin is then unknown, which a mount rejects.
 
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::path::Path;
 
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 const ATTRIBUTE: &str = "user.sqlrep.cluster";
 
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 pub fn record(file: &Path, cluster: u64) {
     let text = format!("{cluster:016x}");
     if let Err(error) = setxattr(file, ATTRIBUTE, text.as_bytes(), XattrFlags::empty()) {
@@ -19,7 +19,7 @@ pub fn record(file: &Path, cluster: u64) {
     }
 }
 
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 pub fn of(file: &Path) -> Option<u64> {
     let mut value = [0; 16];
     let length = getxattr(file, ATTRIBUTE, &mut value[..]).ok()?;
@@ -27,10 +27,10 @@ pub fn of(file: &Path) -> Option<u64> {
     u64::from_str_radix(text, 16).ok()
 }
 
-#[cfg(not(target_os = "linux"))]
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 pub fn record(_: &Path, _: u64) {}
 
-#[cfg(not(target_os = "linux"))]
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 pub fn of(_: &Path) -> Option<u64> {
     None
 }

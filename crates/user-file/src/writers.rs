@@ -17,9 +17,13 @@ pub enum Unknown {
     Reject,
 }
 
-/// Fails if `file`, which must be read-only, is open for writing.
+/// Fails if `file`, which must be read-only, is open for writing, or the system can't tell.
 pub fn check_writers(file: &File, unknown: Unknown) -> io::Result<()> {
-    let why = match sqlrep_vfs::has_writer(file) {
+    reject_writer(sqlrep_vfs::has_writer(file), unknown)
+}
+
+fn reject_writer(has_writer: io::Result<bool>, unknown: Unknown) -> io::Result<()> {
+    let why = match has_writer {
         Ok(true) => format!("the database is open for writing; {ADVICE}"),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => match unknown {
             Unknown::Accept => return Ok(()),
@@ -28,16 +32,22 @@ pub fn check_writers(file: &File, unknown: Unknown) -> io::Result<()> {
                  of this command with chown"
             ),
         },
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => format!(
+            "only Linux can check that the database isn't in use; {ADVICE}, move it to another \
+             directory with any -wal or -journal file, and load it from there with --init-from or \
+             sqlrep load"
+        ),
         other => return other.map(drop),
     };
     Err(io::Error::other(why))
 }
 
-/// Returns whether a program has the file open for writing, or this process isn't allowed to know.
+/// Returns whether a program has the file open for writing, or this process can't know.
 pub fn may_have_writer(path: &Path) -> io::Result<bool> {
     let found = open_for_reading(path).and_then(|file| sqlrep_vfs::has_writer(&file));
     match if_exists(path, found) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(true),
         found => Ok(found? == Some(true)),
     }
 }
@@ -60,4 +70,17 @@ pub fn lock(path: &Path) -> io::Result<Connection> {
         }
         Err(error) => format!("failed to lock the database: {error}"),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_system_that_never_reveals_writers_is_rejected() {
+        let check = |kind: io::ErrorKind| reject_writer(Err(kind.into()), Unknown::Accept);
+        check(io::ErrorKind::PermissionDenied).unwrap();
+        let error = check(io::ErrorKind::Unsupported).unwrap_err();
+        assert!(error.to_string().contains("only Linux"), "{error}");
+    }
 }

@@ -4,16 +4,18 @@
 //! journal mode MEMORY or OFF, it goes on writing to a file that has been renamed.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, ErrorKind};
 
-/// Like [`has_writer`], but returns false if this process isn't allowed to know.
+/// Like [`has_writer`], but returns false if this process isn't allowed or able to know. The caller
+/// must also notice a write in another way.
 ///
 /// # Errors
 ///
 /// Fails if the lease can't be ended, or the file system can't be identified.
 pub fn has_known_writer(file: &File) -> io::Result<bool> {
     match has_writer(file) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
+        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(false),
         known => known,
     }
 }
@@ -50,14 +52,14 @@ pub fn has_writer(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Returns false, because only Linux can tell.
+/// Fails, because only Linux can tell.
 ///
 /// # Errors
 ///
-/// Never fails.
+/// Always fails with `Unsupported`.
 #[cfg(not(target_os = "linux"))]
 pub fn has_writer(_: &File) -> io::Result<bool> {
-    Ok(false)
+    Err(ErrorKind::Unsupported.into())
 }
 
 /// Returns whether the file system also refuses a lease that its server hasn't delegated.

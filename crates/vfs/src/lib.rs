@@ -78,6 +78,12 @@
 //! This crate does not decide which SQL is allowed, is independent of Raft, and never waits for a
 //! lock held by another connection.
 
+#[cfg(windows)]
+compile_error!("sqlrep needs Unix sockets and file descriptors; on Windows, build it in WSL 2");
+
+#[cfg(not(target_pointer_width = "64"))]
+compile_error!("a sqlrep node needs a 64-bit system; build it for x86_64 or aarch64");
+
 mod allocator;
 mod budget;
 mod built_in;

@@ -73,6 +73,9 @@ impl Library {
         // The loader would search its own directories for a name without a slash.
         let path = std::path::absolute(path).map_err(|error| error.to_string())?;
         check_header(&path).map_err(|error| error.to_string())?;
+        if !cfg!(any(target_os = "linux", target_os = "freebsd")) {
+            check_imports(&std::fs::read(&path).map_err(|error| error.to_string())?)?;
+        }
         let name = CString::new(path.as_os_str().as_encoded_bytes());
         let name = name.map_err(|error| error.to_string())?;
         // SAFETY: `name` is a C string. The caller trusts the code that this call runs.
@@ -160,6 +163,22 @@ fn check_header(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Rejects a library that names one of the functions which `sqlrep` exports on Linux and FreeBSD.
+/// Elsewhere, the library would pass our connection to another SQLite, which crashes the process.
+fn check_imports(library: &[u8]) -> Result<(), String> {
+    for name in [
+        "sqlite3_rtree_geometry_callback",
+        "sqlite3_rtree_query_callback",
+    ] {
+        if library.windows(name.len()).any(|it| it == name.as_bytes()) {
+            return Err(format!(
+                "it links to {name}, which requires Linux or FreeBSD"
+            ));
+        }
+    }
+    Ok(())
+}
+
 fn loader_error() -> String {
     // SAFETY: `dlerror` has no preconditions.
     let message = unsafe { libc::dlerror() };
@@ -226,4 +245,16 @@ pub(crate) unsafe extern "C" fn x_dl_sym(
 pub(crate) unsafe extern "C" fn x_dl_close(_vfs: *mut ffi::sqlite3_vfs, library: *mut c_void) {
     // SAFETY: the caller gives up the handle.
     unsafe { libc::dlclose(library) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_library_that_needs_an_exported_function_is_recognized() {
+        check_imports(b"\0_sqlite3_uuid_init\0").unwrap();
+        let error = check_imports(b"\0_sqlite3_rtree_query_callback\0").unwrap_err();
+        assert!(error.contains("sqlite3_rtree_query_callback"), "{error}");
+    }
 }

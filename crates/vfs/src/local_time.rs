@@ -171,20 +171,10 @@ fn write(at: DateTime, out: &mut libc::tm) {
 /// # Safety
 ///
 /// As [`x_local_time`].
-#[cfg(not(windows))]
 unsafe fn host_local_time(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
     // SAFETY: the caller guarantees that both pointers are valid.
     let result = unsafe { libc::localtime_r(seconds, out) };
     result.is_null().into()
-}
-
-/// # Safety
-///
-/// As [`x_local_time`].
-#[cfg(windows)]
-unsafe fn host_local_time(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
-    // SAFETY: the caller guarantees that both pointers are valid.
-    unsafe { libc::localtime_s(out, seconds) }
 }
 
 #[cfg(test)]

@@ -147,7 +147,7 @@ fn checksum(path: &Path) -> io::Result<Option<u64>> {
 }
 
 /// These calls don't open the file, because closing it would release SQLite's locks.
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 mod attribute {
     use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
     use std::io;
@@ -170,7 +170,7 @@ mod attribute {
     }
 }
 
-#[cfg(not(target_os = "linux"))]
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 mod attribute {
     use std::io;
     use std::path::Path;

@@ -24,8 +24,7 @@ pub(super) fn banner(plan: &Plan, directory: &Path, persistent: bool, has_mounts
     } else {
         "removed on exit"
     };
-    // `sqlrep run` exists only on Linux.
-    let tour = match has_mounts && cfg!(target_os = "linux") {
+    let tour = match has_mounts {
         true => tour(&program, directory, plan.nodes.len()),
         false => String::new(),
     };

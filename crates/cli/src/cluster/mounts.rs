@@ -26,7 +26,8 @@ pub(super) fn flags(directory: &Path, id: u32) -> [OsString; 3] {
 /// Returns whether the nodes can have mounts. The user hasn't asked for them, so they must not keep
 /// an existing cluster from starting.
 pub(super) fn are_possible(directory: &Path, arguments: &ClusterArguments) -> io::Result<bool> {
-    if arguments.mode == Some(Mode::Statement) {
+    // The steps that show the mounts need `sqlrep run`, which exists only on Linux.
+    if !cfg!(target_os = "linux") || arguments.mode == Some(Mode::Statement) {
         return Ok(false);
     }
     for id in 1..=arguments.nodes {
@@ -54,6 +55,7 @@ fn is_in_statement_mode(data_dir: &Path) -> io::Result<bool> {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 

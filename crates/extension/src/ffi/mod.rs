@@ -1,7 +1,11 @@
 //! The boundary to SQLite and to the C library. It converts arguments and results, and contains no
 //! other logic. Every function that C code calls catches panics.
 
+#[cfg(windows)]
+compile_error!("sqlrep needs Unix sockets and file descriptors; on Windows, build it in WSL 2");
+
 mod api;
+pub(crate) mod clock;
 mod connection;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]

@@ -1,21 +1,18 @@
-//! The system calls for reads without a request: the clock of leases, and receiving the node's
-//! shared cache.
+//! Receives the descriptor of the node's shared cache, which exists only on Linux.
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{continuous_time, receive};
+pub(crate) use linux::receive;
 #[cfg(not(target_os = "linux"))]
-pub(crate) use portable::{continuous_time, receive};
+pub(crate) use portable::receive;
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use std::ffi::{c_int, c_long, c_void};
+    use std::ffi::{c_int, c_void};
     use std::fs::File;
     use std::io::{self, IoSliceMut};
     use std::os::fd::{AsRawFd, FromRawFd};
     use std::os::unix::net::UnixStream;
-    use std::time::Duration;
 
-    const CLOCK_BOOTTIME: c_int = 7;
     const SCM_RIGHTS: c_int = 1;
     const MSG_CMSG_CLOEXEC: c_int = 0x4000_0000;
 
@@ -45,17 +42,7 @@ mod linux {
     const CONTROL_BYTES: usize = size_of::<usize>() + 3 * size_of::<c_int>();
 
     unsafe extern "C" {
-        fn clock_gettime(clock: c_int, time: *mut [c_long; 2]) -> c_int;
         fn recvmsg(socket: c_int, message: *mut Message, flags: c_int) -> isize;
-    }
-
-    /// Returns a monotonic time that, unlike `Instant`, advances while the machine is suspended.
-    pub(crate) fn continuous_time() -> Option<Duration> {
-        let mut time = [0; 2];
-        // SAFETY: The array has the layout of `struct timespec`.
-        let result = unsafe { clock_gettime(CLOCK_BOOTTIME, &raw mut time) };
-        let (seconds, nanoseconds) = (time[0].try_into().ok()?, time[1].try_into().ok()?);
-        (result == 0).then(|| Duration::new(seconds, nanoseconds))
     }
 
     /// Reads from `socket`, and also returns a file that was sent with those bytes.
@@ -88,13 +75,6 @@ mod portable {
     use std::fs::File;
     use std::io::{self, Read};
     use std::os::unix::net::UnixStream;
-    use std::sync::LazyLock;
-    use std::time::{Duration, Instant};
-
-    pub(crate) fn continuous_time() -> Option<Duration> {
-        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        Some(ORIGIN.elapsed())
-    }
 
     pub(crate) fn receive(
         mut socket: &UnixStream,

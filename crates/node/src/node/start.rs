@@ -51,6 +51,12 @@ fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
         let mut options = options;
         options.check()?;
+        if !cfg!(any(target_os = "linux", target_os = "macos")) {
+            tracing::warn!(
+                "this system's clock may stop while the machine is suspended; stop the node before \
+                 a suspension, or reads that rely on its lease can be stale afterwards"
+            );
+        }
         let prepared = peers::prepare(&mut options).await;
         let has_peers_file = prepared.map_err(|error| explain_denial(&options, error))?;
         // The transport and the member adopt this alarm.

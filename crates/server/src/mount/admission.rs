@@ -81,6 +81,7 @@ impl Mount {
         if options.node.mode == Some(Mode::Statement) {
             return Err(self.error("a mount requires page mode, and the mode is statement"));
         }
+        super::platform::check(self, std::env::consts::OS).map_err(|why| self.error(why))?;
         if options.node.mirrors().any(|(_, path)| *path == self.path) {
             return Err(self.error("the mirror has the same path"));
         }

@@ -76,7 +76,7 @@ pub(super) fn is_displaced(path: &Path) -> bool {
 }
 
 /// Calls `open` with an address for the socket at `path`. An address has room for only about 100
-/// bytes, so a longer path is reached through a descriptor of its directory.
+/// bytes, so on Linux a longer path is reached through a descriptor of its directory.
 fn with_address<T>(path: &Path, open: fn(&SocketAddr) -> io::Result<T>) -> io::Result<T> {
     match (
         SocketAddr::from_pathname(path),
@@ -88,7 +88,10 @@ fn with_address<T>(path: &Path, open: fn(&SocketAddr) -> io::Result<T>) -> io::R
             let short = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string());
             open(&SocketAddr::from_pathname(short.join(name))?)
         }
-        (address, ..) => open(&address?),
+        (Err(error), ..) => Err(io::Error::other(format!(
+            "{error}; on this system, give the mount an absolute path of at most 85 bytes"
+        ))),
+        (Ok(address), ..) => open(&address),
     }
 }
 

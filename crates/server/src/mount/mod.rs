@@ -18,6 +18,7 @@ mod follower;
 mod inspect;
 mod listener;
 mod move_in;
+mod platform;
 mod reads;
 #[cfg(target_os = "linux")]
 mod shared_memory;

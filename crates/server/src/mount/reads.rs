@@ -88,7 +88,9 @@ impl ReadWatch {
 #[cfg(not(target_os = "linux"))]
 impl ReadWatch {
     fn watch(&mut self, _: &Path) -> io::Result<()> {
-        Ok(())
+        Err(io::Error::other(
+            "that requires Linux; a copy of a marker contains no data, so use sqlrep backup",
+        ))
     }
 
     fn take_events(&self) -> io::Result<bool> {
