@@ -73,7 +73,7 @@ impl Mirror {
         if cfg!(target_os = "openbsd") {
             let why = "a mirror requires that writes to a file appear in its mappings, which \
                        OpenBSD doesn't guarantee; use a mount instead";
-            let (path, source) = (path.to_owned(), std::io::Error::other(why));
+            let (path, source) = (path.to_owned(), io::Error::other(why));
             return Err(MirrorError::File { path, source });
         }
         let marker = marker::claim(path, cluster)?;

@@ -83,6 +83,10 @@ pub fn system_sockets(options: &Options) -> Arc<dyn Sockets> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SystemSockets {
     keepalive: Duration,
+    #[cfg_attr(
+        not(target_os = "linux"),
+        allow(dead_code, reason = "only Linux has this socket option")
+    )]
     write_stall_max: Duration,
 }
 
