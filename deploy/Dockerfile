@@ -1,16 +1,13 @@
 # Builds an image with the static sqlrep binary and CA certificates. From the repository's root:
 #   docker build -f deploy/Dockerfile -t sqlrep:local .
-# On Debian, the binary embeds a libsqlrep for glibc, which most images of applications have.
+# The binary embeds libsqlrep for glibc and for musl, so it suits the image of any application.
 FROM rust:1.95-bookworm AS build
-# Debian removes superseded packages, so pinned versions would break the build.
-# hadolint ignore=DL3008
-RUN apt-get update && apt-get install -y --no-install-recommends musl-tools \
-    && rm -rf /var/lib/apt/lists/* && mkdir /empty
 WORKDIR /sqlrep
+COPY .ci/install .ci/install
+RUN .ci/install dist && mkdir /empty
+# This includes .cargo/config.toml, without whose flags the C code doesn't compile for musl.
 COPY . .
-RUN target="$(uname -m)-unknown-linux-musl" && rustup target add "$target" \
-    && env "CC_$target=musl-gcc" cargo build --profile dist --locked --package sqlrep-cli \
-        --target "$target" \
+RUN target="$(uname -m)-unknown-linux-musl" && cargo xtask dist --target "$target" \
     && mv "target/$target/dist/sqlrep" /usr/local/bin/sqlrep
 
 FROM scratch

@@ -8,7 +8,7 @@
 use crate::task::TaskResult;
 use crate::tree::Tree;
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Prefixes of the variables that cargo sets. All other variables belong to the user and are kept.
@@ -40,8 +40,29 @@ pub(crate) fn without_package_variables(program: &str, directory: &Path) -> Comm
 
 /// Returns the output of `cargo metadata` for the workspace, without its dependencies.
 pub(crate) fn workspace_metadata(root: &Path) -> TaskResult<Value> {
+    read_metadata(root, &["--no-deps"])
+}
+
+/// Returns the output of `cargo metadata` for the workspace and its dependencies.
+pub(crate) fn metadata(root: &Path) -> TaskResult<Value> {
+    read_metadata(root, &[])
+}
+
+/// Returns the directory with the source code of a dependency.
+pub(crate) fn package_directory(root: &Path, name: &str) -> TaskResult<PathBuf> {
+    let metadata = metadata(root)?;
+    let mut packages = metadata["packages"].as_array().into_iter().flatten();
+    packages
+        .find(|package| package["name"] == name)
+        .and_then(|package| Path::new(package["manifest_path"].as_str()?).parent())
+        .map(Path::to_owned)
+        .ok_or_else(|| format!("{name} isn't a dependency"))
+}
+
+fn read_metadata(root: &Path, options: &[&str]) -> TaskResult<Value> {
     let output = cargo(root)
-        .args(["metadata", "--format-version=1", "--no-deps", "--locked"])
+        .args(["metadata", "--format-version=1", "--locked"])
+        .args(options)
         .output()
         .map_err(|error| format!("failed to run cargo metadata: {error}"))?;
     serde_json::from_slice(&output.stdout)

@@ -1,14 +1,22 @@
-//! `cargo xtask dist`: builds an archive, a Debian package and checksums in `target/packages`.
+//! `cargo xtask dist`: builds the packages of one target and their checksums in `target/packages`.
 //!
-//! Both packages contain the same tree, which the archive unpacks below `/usr/local` and the Debian
-//! package below `/usr`. The task needs `tar`, `gzip`, `dpkg-deb` and `dpkg-shlibdeps`.
+//! Every target has an archive, and a target with glibc also has a Debian package. Both contain the
+//! same tree, which the archive unpacks below `/usr/local` and the Debian package below `/usr`. The
+//! task needs the tools of `.ci/install dist`.
 
-use crate::cargo::cargo;
-use crate::features::PRODUCT;
-use crate::task::{TaskResult, exit_code, output_of, run_command, target_dir, temporary_directory};
+mod linkage;
+
+use crate::targets::Target;
+use crate::task::{
+    TaskResult, exit_code, given_or_built, output_of, run_command, take_option, target_dir,
+    temporary_directory,
+};
+use crate::toolchain::{build_portable, emulator, require_tool};
 use crate::tree::Tree;
+use linkage::Linkage;
+use std::env::consts::ARCH;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -26,9 +34,18 @@ const COPIES: [(&str, &str); 9] = [
     ("crates/http-api/licenses.txt", "share/doc/sqlrep"),
 ];
 
-/// Packages `program`, or else a new production build.
-pub(crate) fn run(tree: &Tree, program: Option<&str>) -> ExitCode {
-    exit_code("dist", build(&tree.root, program))
+/// Packages the binary of `--program`, or else a new production build.
+pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
+    let package = |mut words| {
+        let program = take_option(&mut words, "--program")?;
+        let host = format!("{ARCH}-unknown-linux-gnu");
+        let triple = take_option(&mut words, "--target")?.unwrap_or(&host);
+        match words.first() {
+            Some(word) => Err(format!("unexpected argument {word:?}; see cargo xtask")),
+            None => build(&tree.root, Target::released(triple)?, program),
+        }
+    };
+    exit_code("dist", package(words.to_vec()))
 }
 
 fn failed(path: &Path) -> impl Fn(std::io::Error) -> String {
@@ -47,30 +64,46 @@ fn copy(file: &Path, directory: &Path, mode: &str) -> TaskResult<()> {
     run_command("install", install.arg(file))
 }
 
-fn build(root: &Path, program: Option<&str>) -> TaskResult<()> {
-    let target = target_dir(root)?;
-    let program = match program {
-        Some(program) => PathBuf::from(program),
-        None => {
-            let arguments = ["build", "--locked", "--profile=dist", PRODUCT];
-            run_command("cargo build", cargo(root).args(arguments))?;
-            target.join("dist/sqlrep")
-        }
-    };
-    let (stage, output) = (temporary_directory()?, target.join("packages"));
+/// Fails before a long build if this machine can't package its result.
+fn require_tools(target: &Target) -> TaskResult<()> {
+    require_tool("readelf", "binutils")?;
+    if target.is_static() {
+        emulator(target).map(drop)
+    } else if target.is_native() {
+        require_tool("dpkg-shlibdeps", "dpkg-dev")
+    } else {
+        Err(format!(
+            "only static targets can be cross-compiled; package {} on a machine of that kind",
+            target.triple
+        ))
+    }
+}
+
+fn build(root: &Path, target: &Target, program: Option<&str>) -> TaskResult<()> {
+    require_tools(target)?;
+    let program = given_or_built(program, || build_portable(root, target, "dist"))?;
+    match target.is_static() {
+        true => Linkage::StaticBinary.check(&program)?,
+        false => Linkage::GlibcBinary.check(&program)?,
+    }
+    let (stage, output) = (temporary_directory()?, target_dir(root)?.join("packages"));
     let stage = stage.path();
-    fill_tree(root, &program, &stage.join("package/usr"))?;
-    let names = [archive(stage)?, debian_package(root, stage)?];
-    let sums = run_in(stage, &["sha256sum", &names[0], &names[1]])?;
-    fs::write(stage.join("SHA256SUMS"), sums).map_err(failed(stage))?;
-    for name in [&names[0], &names[1], "SHA256SUMS"] {
-        copy(&stage.join(name), &output, "644")?;
+    fill_tree(root, target, &program, &stage.join("package/usr"))?;
+    let mut names = vec![archive(target, stage)?];
+    if !target.is_static() {
+        names.push(debian_package(root, stage)?);
+    }
+    for name in names {
+        copy(&stage.join(&name), &output, "644")?;
         println!("{}", output.join(name).display());
     }
+    // The directory may also have the packages of other targets.
+    run_in(&output, &["sh", "-c", "sha256sum sqlrep* > SHA256SUMS"])?;
+    println!("{}", output.join("SHA256SUMS").display());
     Ok(())
 }
 
-fn fill_tree(root: &Path, program: &Path, tree: &Path) -> TaskResult<()> {
+fn fill_tree(root: &Path, target: &Target, program: &Path, tree: &Path) -> TaskResult<()> {
     let binary = tree.join("bin/sqlrep");
     let mut install = Command::new("install");
     run_command("install", install.arg("-D").arg(program).arg(&binary))?;
@@ -80,16 +113,28 @@ fn fill_tree(root: &Path, program: &Path, tree: &Path) -> TaskResult<()> {
     let mut manual = Command::new("cp");
     manual.arg("-r").arg(root.join("docs"));
     run_command("cp", manual.arg(tree.join("share/doc/sqlrep")))?;
-    let binary = binary.to_string_lossy();
-    run_in(tree, &[&binary, "library", "lib/"])?;
-    run_in(tree, &[&binary, "package-files", "share"])?;
+    let (emulator, binary) = (emulator(target)?, binary.to_string_lossy());
+    let start = Vec::from_iter(emulator.as_deref().into_iter().chain([&*binary]));
+    let sqlrep = |words: &[&str]| run_in(tree, &[&start, words].concat());
+    // The tree has only the library for glibc, but the binary provides both.
+    let scratch = temporary_directory()?;
+    for (libc, linkage, directory) in [
+        ("glibc", Linkage::GlibcLibrary, &*tree.join("lib")),
+        ("musl", Linkage::MuslLibrary, scratch.path()),
+    ] {
+        let library = directory.join("libsqlrep.so");
+        sqlrep(&["library", "--libc", libc, &library.to_string_lossy()])?;
+        linkage.check(&library)?;
+    }
+    sqlrep(&["package-files", "share"])?;
     run_in(tree, &["gzip", "-9nr", "share/man"])?;
     // The modes must not depend on the umask.
     run_in(tree, &["chmod", "-R", "u=rwX,go=rX", ".."]).map(drop)
 }
 
-fn archive(stage: &Path) -> TaskResult<String> {
-    let name = format!("sqlrep-{VERSION}-linux-{}", std::env::consts::ARCH);
+fn archive(target: &Target, stage: &Path) -> TaskResult<String> {
+    let suffix = if target.is_static() { "-static" } else { "" };
+    let name = format!("sqlrep-{VERSION}-linux-{}{suffix}", target.processor());
     let (file, rename) = (format!("{name}.tar.gz"), format!("s,^usr,{name},"));
     let options = [
         "--owner=0",

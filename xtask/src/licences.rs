@@ -1,7 +1,7 @@
 //! Checks that every dependency has a license that deny.toml allows, and that the list served at
 //! `/licenses` is up to date.
 
-use crate::cargo::cargo;
+use crate::cargo::metadata;
 use crate::task::exit_code;
 use crate::tree::Tree;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
         Ok(list) => list,
         Err(problem) => return vec![problem],
     };
-    let metadata = match metadata(tree) {
+    let metadata = match metadata(&tree.root) {
         Ok(metadata) => metadata,
         Err(problem) => return vec![problem],
     };
@@ -49,7 +49,7 @@ pub(crate) fn write(tree: &Tree) -> ExitCode {
 }
 
 fn write_list(tree: &Tree) -> Result<(), String> {
-    let text = format_list(&metadata(tree)?);
+    let text = format_list(&metadata(&tree.root)?);
     std::fs::write(tree.root.join(LIST), text).map_err(|error| format!("{LIST}: {error}"))
 }
 
@@ -89,15 +89,6 @@ fn allowed(deny: &str) -> Result<Vec<String>, String> {
         .iter()
         .filter_map(|one| one.as_str().map(str::to_owned))
         .collect())
-}
-
-fn metadata(tree: &Tree) -> Result<serde_json::Value, String> {
-    let output = cargo(&tree.root)
-        .args(["metadata", "--format-version", "1", "--locked"])
-        .output()
-        .map_err(|error| format!("failed to run cargo metadata: {error}"))?;
-    serde_json::from_slice(&output.stdout)
-        .map_err(|error| format!("invalid output of cargo metadata: {error}"))
 }
 
 /// Evaluates an SPDX expression with AND, OR and parentheses. The legacy `/` means OR.

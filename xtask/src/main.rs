@@ -18,6 +18,7 @@ mod clients;
 mod cluster;
 mod commands;
 mod console;
+mod cross;
 mod dist;
 mod docs;
 mod dqlite;
@@ -32,6 +33,7 @@ mod modules;
 mod peers;
 mod planted;
 mod pods;
+mod portability;
 mod relay;
 mod replicas;
 mod rules;
@@ -40,10 +42,12 @@ mod signatures;
 mod sim;
 mod source;
 mod suites;
+mod targets;
 mod task;
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod test_sets_tests;
+mod toolchain;
 mod tree;
 mod tuned;
 mod upgrade;
@@ -69,7 +73,8 @@ Checks and generated files:
   settings                regenerate the command reference and the tables of a node's flags
   docs                    regenerate the charts and the index of the crates, and build the manual
   licences                regenerate the list of third-party licenses
-  dist [--program BINARY] build an archive and a Debian package in target/packages
+  dist [--target TARGET] [--program BINARY]
+                          build the packages of a target in target/packages
 
 Tests:
   full [--resume] [SUITE...] | --list
@@ -90,7 +95,11 @@ Tests:
   apps [--django-suite]   test applications that use libsqlrep, or run Django's own tests on it
   apps --packages [--program BINARY] [PART...]
                           test published bindings and applications, also through sqlrep mount
-  pods                    test the Kubernetes manifest in network namespaces
+  cross [TARGET...] [--program BINARY] [--native BINARY]
+                          run, emulate or type-check the targets of docs/install.md; the options
+                          replace the builds for the target and for an emulated node's peers
+  musl-headers            compile sqlite-vec with musl's headers
+  pods [--program BINARY] test the Kubernetes manifest in network namespaces
   upgrade [BINARY...]     test rolling upgrades from earlier releases, oldest first
   planted [WORD]          verify that the tests catch planted bugs
   valgrind                check cached statements for memory errors
@@ -137,11 +146,16 @@ fn run(words: &[&str]) -> ExitCode {
         ["console"] => console::run(&Tree::read(), None),
         ["console", screenshot] => console::run(&Tree::read(), Some(screenshot)),
         ["apps", ref words @ ..] => apps::run(&Tree::read(), words),
-        ["dist"] => dist::run(&Tree::read(), None),
-        ["dist", "--program", program] => dist::run(&Tree::read(), Some(program)),
+        ["dist", ref words @ ..] => dist::run(&Tree::read(), words),
+        ["cross", ref words @ ..] => cross::run(&Tree::read(), words),
+        ["musl-headers"] => task::exit_code(
+            "musl-headers",
+            portability::compile_for_musl(&Tree::read().root),
+        ),
         ["tuned"] => tuned::run(&Tree::read()),
         ["valgrind"] => valgrind::run(&Tree::read()),
-        ["pods"] => pods::run(&Tree::read()),
+        ["pods"] => pods::run(&Tree::read(), None),
+        ["pods", "--program", program] => pods::run(&Tree::read(), Some(program)),
         ["embedding"] => install::readmes::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
         ["install", "--git"] => install::run_git(&Tree::read()),
@@ -170,6 +184,8 @@ fn tidy() -> ExitCode {
     let checks = [
         ("layers", layers::check(&tree)),
         ("features", features::check(&tree)),
+        ("portability", portability::check(&tree)),
+        ("targets", targets::check(&tree)),
         ("modules", modules::check(&tree)),
         ("signatures", signatures::check(&tree)),
         ("api", api::check(&tree)),

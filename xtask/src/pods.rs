@@ -6,33 +6,35 @@
 //!   bootstrap ─► restart all pods at new addresses ─► restart without one volume ─► check rows
 //! ```
 //!
-//! Requires root, iproute2, curl, musl-gcc (Debian: `iproute2 curl musl-tools`) and
-//! `rustup target add x86_64-unknown-linux-musl`. All network changes are confined to the test's
-//! own namespaces, which are deleted at the end.
+//! Requires root and the tools of `.ci/install pods`. All network changes are confined to the
+//! test's own namespaces, which are deleted at the end.
 
-use crate::cargo::cargo;
-use crate::task::{TaskResult, exit_code, run_command, target_dir};
+use crate::targets::Target;
+use crate::task::{TaskResult, exit_code, given_or_built, run_command};
+use crate::toolchain::build_portable;
 use crate::tree::Tree;
 use sqlrep_launcher::Process;
+use std::env::consts::ARCH;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-const TARGET: &str = "x86_64-unknown-linux-musl";
 const PODS: usize = 3;
 
 /// Maximum number of polls for a condition. With [`PAUSE`], the timeout is 90 seconds.
 const POLLS_MAX: usize = 300;
 const PAUSE: Duration = Duration::from_millis(300);
 
-pub(crate) fn run(tree: &Tree) -> ExitCode {
-    let result = run_test(&tree.root);
+/// Tests the static binary `program`, or else a new build.
+pub(crate) fn run(tree: &Tree, program: Option<&str>) -> ExitCode {
+    let result = run_test(&tree.root, program);
     exit_code("pods", result.inspect(|()| println!("pods: ok")))
 }
 
-fn run_test(root: &Path) -> TaskResult<()> {
-    let program = build_static(root)?;
+fn run_test(root: &Path, program: Option<&str>) -> TaskResult<()> {
+    let target = Target::released(&format!("{ARCH}-unknown-linux-musl"))?;
+    let program = given_or_built(program, || build_portable(root, target, "dev"))?;
     let manifest = root.join("deploy/kubernetes.yaml");
     let manifest = fs::read_to_string(manifest).map_err(|error| error.to_string())?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -64,17 +66,6 @@ fn run_test(root: &Path) -> TaskResult<()> {
         true => Ok(()),
         false => Err(format!("rows were lost: {rows}")),
     }
-}
-
-/// Builds the statically linked binary and returns its path.
-fn build_static(root: &Path) -> TaskResult<PathBuf> {
-    let mut cargo = cargo(root);
-    cargo
-        .args(["build", "--quiet", "--locked", "--package", "sqlrep-cli"])
-        .args(["--target", TARGET])
-        .env("CC_x86_64_unknown_linux_musl", "musl-gcc");
-    run_command("cargo build of the static binary", &mut cargo)?;
-    Ok(target_dir(root)?.join(TARGET).join("debug/sqlrep"))
 }
 
 /// Extracts the container's arguments from the manifest.

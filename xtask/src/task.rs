@@ -62,6 +62,26 @@ pub(crate) fn build_sqlrep(root: &Path) -> TaskResult<PathBuf> {
     Ok(target_dir(root)?.join("debug/sqlrep"))
 }
 
+/// Returns the absolute path of the binary that the user has given, or else builds one.
+pub(crate) fn given_or_built(
+    given: Option<&str>,
+    build: impl FnOnce() -> TaskResult<PathBuf>,
+) -> TaskResult<PathBuf> {
+    match given {
+        Some(path) => std::fs::canonicalize(path).map_err(|error| format!("{path}: {error}")),
+        None => build(),
+    }
+}
+
+/// Removes the option `name` and its value from `words`, and returns the value.
+pub(crate) fn take_option<'a>(words: &mut Vec<&'a str>, name: &str) -> TaskResult<Option<&'a str>> {
+    match words.iter().position(|word| *word == name) {
+        Some(at) if at + 1 == words.len() => Err(format!("{name} needs a value")),
+        Some(at) => Ok(words.drain(at..at + 2).next_back()),
+        None => Ok(None),
+    }
+}
+
 /// Prints the error of a failed task, and returns the exit code.
 pub(crate) fn exit_code(command: &str, outcome: TaskResult<()>) -> ExitCode {
     match outcome {

@@ -144,6 +144,18 @@ const INSTALLATION: &[Paths] = &[
         "xtask/src/install",
     ],
 ];
+const PLATFORMS: &[Paths] = &[
+    MANIFESTS,
+    &[
+        ".cargo/",
+        "crates/",
+        "tests/platforms/",
+        "tests/tests/",
+        "xtask/src/cross",
+        "xtask/src/targets",
+        "xtask/src/toolchain",
+    ],
+];
 
 /// `.ci/install` and `.github/workflows/ci.yml` use the same names.
 const SUITES: &[Suite] = &[
@@ -254,14 +266,26 @@ const SUITES: &[Suite] = &[
         .requires(
             "root and Rust's musl target",
             r#"[ "$(id -u)" = 0 ] &&
-           [ -d "$(rustc --print target-libdir --target x86_64-unknown-linux-musl)" ]"#,
+           [ -d "$(rustc --print target-libdir --target "$(uname -m)-unknown-linux-musl")" ]"#,
         )
         .watches(&[&[
             "crates/cli/src/node/",
             "crates/core/src/cluster/",
             "deploy/kubernetes.yaml",
             "xtask/src/pods",
+            "xtask/src/toolchain",
         ]]),
+    Suite::new(
+        "cross-static",
+        "cargo xtask cross x86_64-unknown-linux-musl",
+    )
+    .watches(PLATFORMS),
+    Suite::new("cross-arm", "cargo xtask cross aarch64-unknown-linux-musl").watches(PLATFORMS),
+    Suite::new(
+        "cross-check",
+        "cargo xtask cross aarch64-apple-darwin x86_64-unknown-freebsd",
+    )
+    .watches(PLATFORMS),
     Suite::new("upgrade", "cargo xtask upgrade").watches(&[
         MANIFESTS,
         &[
@@ -317,6 +341,15 @@ mod tests {
                 path.exists() || path.with_extension("rs").exists(),
                 "{path:?}"
             );
+        }
+    }
+
+    #[test]
+    fn each_cross_test_has_a_suite_outside_the_commit_gate() {
+        let targets = crate::targets::TARGETS.iter();
+        for target in targets.filter(|target| target.test.is_some()) {
+            let suite = SUITES.iter().find(|it| it.command.contains(target.triple));
+            assert_eq!(suite.expect(target.triple).minutes, None);
         }
     }
 
