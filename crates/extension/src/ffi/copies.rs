@@ -64,6 +64,21 @@ unsafe extern "C" {
     fn fileno(stream: Pointer) -> c_int;
     fn dup2(old: c_int, new: c_int) -> c_int;
     fn fclose(stream: Pointer) -> c_int;
+    safe fn pthread_setcancelstate(state: c_int, previous: &mut c_int) -> c_int;
+}
+
+/// Runs a wrapper's own work in a separate stack frame, which cancellation never unwinds.
+///
+/// glibc cancels a thread with the unwinder of `libgcc_s`, and a portable library contains another
+/// unwinder. A frame with any cleanup code would pass the state of one to the other, and crash.
+#[inline(never)]
+fn without_cancellation<T>(action: impl FnOnce() -> T) -> T {
+    const PTHREAD_CANCEL_DISABLE: c_int = 1;
+    let mut previous = 0;
+    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &mut previous);
+    let result = action();
+    pthread_setcancelstate(previous, &mut 0);
+    result
 }
 
 /// A read of a file in /proc or /sys can have effects. Their sizes are multiples of a page.
@@ -252,7 +267,7 @@ macro_rules! wrappers {
             // SAFETY: The path is the application's C string.
             let place = || unsafe { Place::new($at, $path) };
             let flags: c_int = $flags;
-            if is_forbidden_in_advance(place, flags) {
+            if without_cancellation(|| is_forbidden_in_advance(place, flags)) {
                 return Opened::FAILED;
             }
             // SAFETY: The arguments are the application's own.
@@ -260,11 +275,11 @@ macro_rules! wrappers {
             let descriptor = result.descriptor();
             let is_forbidden =
                 || flags & O_CREAT == 0 && forbids_open(place(), removal::require_ordinary);
-            let must_fail = cannot_be_disabled(descriptor, place, flags)
+            let must_fail = || cannot_be_disabled(descriptor, place, flags)
                 || flags & O_ACCMODE != O_WRONLY
                     // SAFETY: The real function has accepted the path if there is a descriptor.
                     && unsafe { check(($warning)(descriptor), $path, is_forbidden) };
-            if !must_fail {
+            if !without_cancellation(must_fail) {
                 return result;
             }
             // SAFETY: The program has yet to receive the file.

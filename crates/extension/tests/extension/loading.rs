@@ -150,3 +150,15 @@ fn another_vfs_can_borrow_the_methods_of_the_default() {
         assert_eq!(Application::Bundled.open(path).run("SELECT v FROM t"), "1");
     }
 }
+
+#[test]
+fn thread_can_be_cancelled_while_it_opens_a_file() {
+    let library = Library::new();
+    let program = library.path().with_file_name("cancel");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/extension/cancel.c");
+    let mut compiler = Command::new("cc");
+    compiler.args(["-pthread", source, "-o"]).arg(&program);
+    assert!(compiler.status().unwrap().success());
+    let mut cancel = library.preloaded(program.to_str().unwrap());
+    assert_eq!(output(&mut cancel), "cancelled\n");
+}
