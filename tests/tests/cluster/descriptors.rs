@@ -1,7 +1,7 @@
 //! Clients can't exhaust a node's file descriptors.
 
 use crate::cluster::Cluster;
-use crate::command::{TEST_ENVIRONMENT, program, run};
+use crate::command::TEST_ENVIRONMENT;
 use crate::process::free_addresses;
 use crate::waiting::{LIMIT, until};
 use serde_json::json;
@@ -128,6 +128,8 @@ fn a_node_raises_its_soft_limit() {
 #[test]
 #[cfg(target_os = "linux")]
 fn replicate_raises_its_own_limit_but_not_that_of_the_application() {
+    use crate::command::{program, run};
+
     let directory = tempfile::tempdir().unwrap();
     let database = rusqlite::Connection::open(directory.path().join("app.db")).unwrap();
     database.execute_batch("CREATE TABLE t (x)").unwrap();
