@@ -87,6 +87,7 @@ fn cluster_survives_kills_of_a_majority_and_of_all_nodes() {
 }
 
 #[test]
+#[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
 fn hangup_ends_neither_a_starting_nor_a_running_node() {
     let mut cluster = Cluster::start(1);
     let node = &mut cluster.nodes[0];
