@@ -31,8 +31,9 @@ fn export_functions(package: &str) {
     println!("cargo::rerun-if-changed=exports.list");
     let is = |name, value| env::var(name).is_ok_and(|found| found == value);
     let features = env::var("CARGO_CFG_TARGET_FEATURE").unwrap_or_default();
-    // On other systems, `sqlrep_vfs::Library` rejects such an extension.
-    let can_export = is("CARGO_CFG_TARGET_OS", "linux") || is("CARGO_CFG_TARGET_OS", "freebsd");
+    // Cargo doesn't report the `crt-static` that is musl's default, so the features can't tell.
+    let is_glibc = is("CARGO_CFG_TARGET_OS", "linux") && is("CARGO_CFG_TARGET_ENV", "gnu");
+    let can_export = is_glibc || is("CARGO_CFG_TARGET_OS", "freebsd");
     if can_export && !features.contains("crt-static") {
         // Unlike `-Wl,`, this form allows a comma in the path.
         println!("cargo::rustc-link-arg-bins=-Xlinker");
