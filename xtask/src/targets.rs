@@ -57,8 +57,7 @@ pub(crate) const TARGETS: &[Target] = &[
         platform: "64-bit ARM Linux, static",
         release: Some(Release::Static),
         test: Some(Test::Emulate),
-        status: "**Emulated:** one node under qemu, in a cluster with two x86-64 nodes, in both \
-                 modes. Emulation doesn't test ARM's weaker memory ordering.",
+        status: "**Not run:** the suite that emulates a node has no result yet.",
     },
     Target {
         triple: "aarch64-unknown-linux-gnu",
@@ -79,7 +78,7 @@ pub(crate) const TARGETS: &[Target] = &[
         platform: "FreeBSD",
         release: None,
         test: Some(Test::TypeCheck),
-        status: TYPE_CHECKED,
+        status: "**Not run:** only the crates nearest to the system have been type-checked.",
     },
     Target {
         triple: "x86_64-pc-windows-msvc",
