@@ -15,6 +15,10 @@ use std::process::{Command, ExitCode};
 /// The quick end-to-end tests that a static binary can't pass, and the reasons.
 const SKIPPED: &[(&str, &str)] = &[
     (
+        "faults::page::cluster_survives_kills_of_a_majority_and_of_all_nodes",
+        PRELOADS,
+    ),
+    (
         "extension::failures::commit_survives_a_kill_while_it_is_in_flight",
         PRELOADS,
     ),
