@@ -216,10 +216,16 @@ fn a_singleton_rejects_the_nodes_and_the_library_of_cc58f3e() {
 #[test]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn commits_are_chained_only_without_nodes_of_cc58f3e_and_include_its_library() {
-    let (old, new) = (released_program(FOURTH), binary().into());
+    let (old, new) = (released_program(FOURTH), binary());
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
-    let markers = [(0, &new), (1, &new), (2, &old)].map(|(at, it)| spawn(&mut cluster, at, it));
+    // A cluster that this release forms has settings that the old node lacks.
+    let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
     cluster.wait_until_ready();
+    for at in [0, 1] {
+        cluster.nodes[at].stop();
+        spawn(&mut cluster, at, new);
+        cluster.wait_until_ready();
+    }
     let (mut bank, libraries) = (
         Bank::create(&cluster),
         [released_library(FOURTH), Library::new()],
@@ -234,7 +240,7 @@ fn commits_are_chained_only_without_nodes_of_cc58f3e_and_include_its_library() {
     assert_eq!(metric(&cluster.nodes[0], CHAINED_COMMITS), 0);
     make_leader(&mut cluster, 1);
     cluster.nodes[2].stop();
-    spawn(&mut cluster, 2, &new);
+    spawn(&mut cluster, 2, new);
     wait_for_commits(&cluster, &[0], CHAINED_COMMITS);
     assert_eq!(bank.audit(&cluster), [""; 0]);
 }

@@ -101,6 +101,8 @@ fn the_files_serve_an_upgrade_a_new_machine_and_a_restore(release: &str) {
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn users_need_upgraded_members_and_cc58f3e_still_restores_the_data() {
     let (mut first, mut second) = (Machine::first(&["--databases"]), Machine::new());
+    // The old release can't join while a setting that it lacks is on.
+    succeeds(first.run(&["settings", "driver_drop_keeps_rows=false"]));
     second.program = released_program(FOURTH);
     second.join(&first);
     fails(&first.run(&["users", "add", "app"]), "upgrade it first");
