@@ -5,16 +5,20 @@ use crate::state::{Content, Envelope};
 use crate::{EntryId, NodeId, StateMachine, Term};
 use bytes::Bytes;
 use openraft::alias::OneshotReceiverOf;
-use openraft::error::ClientWriteError;
+use openraft::error::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use std::sync::atomic::Ordering;
+use tokio::sync::oneshot::error::TryRecvError;
 
 type Responder = ProgressResponder<TypeConfig, ClientWriteResult<TypeConfig>>;
 
 /// A command that has been submitted to Raft.
-pub(crate) struct Proposal(OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>);
+pub(crate) enum Proposal {
+    Pending(OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>),
+    Decided(Result<EntryId, ProposalError>),
+}
 
 /// The reason why a command was not committed in its term.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +37,10 @@ pub(crate) enum ProposalError {
 impl Proposal {
     /// Waits until the command is applied on this node. This method is cancel safe.
     pub(crate) async fn applied(&mut self) -> Result<EntryId, ProposalError> {
-        outcome((&mut self.0).await)
+        match self {
+            Self::Pending(result) => outcome(result.await),
+            Self::Decided(outcome) => outcome.clone(),
+        }
     }
 }
 
@@ -55,7 +62,27 @@ impl<M: StateMachine> Raft<M> {
     pub(crate) async fn propose(&self, term: Term, command: Bytes) -> Option<Proposal> {
         let (responder, result) = ProgressResponder::complete_only();
         self.submit(term, command, responder).await?;
-        Some(Proposal(result))
+        Some(Proposal::Pending(result))
+    }
+
+    /// Waits until Raft's task has seen `proposal`. Returns true if it rejected the command only
+    /// because no quorum has responded lately, so that the command may be proposed again.
+    pub(crate) async fn rejects_for_now(&self, proposal: &mut Proposal) -> bool {
+        // Raft's task takes its messages in order.
+        let seen = self.openraft.with_raft_state(|_| ()).await;
+        let (Ok(()), Proposal::Pending(result)) = (seen, &mut *proposal) else {
+            return false;
+        };
+        let result = result.try_recv();
+        let is_for_now = match &result {
+            Err(TryRecvError::Empty) => return false,
+            Ok(Err(ClientWriteError::ForwardToLeader(to))) => {
+                to.reason == ForwardReason::LeaseExpired
+            }
+            _ => false,
+        };
+        *proposal = Proposal::Decided(outcome(result));
+        is_for_now
     }
 
     async fn submit(&self, term: Term, command: Bytes, responder: Responder) -> Option<()> {
@@ -108,7 +135,7 @@ impl<M: StateMachine> Raft<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use openraft::error::{ForwardReason, ForwardToLeader};
+    use openraft::error::ForwardToLeader;
     use tokio::sync::oneshot;
 
     fn forward(leader: Option<u64>) -> ForwardToLeader<TypeConfig> {

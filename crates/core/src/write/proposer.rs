@@ -17,6 +17,7 @@
 //!
 //! Invariant 2 (safety rule 23: pipeline holes): every proposal specifies the term in which its
 //! epoch began. A rejected proposal ends the epoch, and nothing more from that epoch is proposed.
+//! Only a rejection for a lapsed quorum is first retried, before anything else is submitted.
 //!
 //! Invariant 3 (safety rule 24: epochs): an epoch begins only when this node has applied the first
 //! entry of its term, no command is in flight, and the cluster has an id.
@@ -47,7 +48,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Maximum size of a command. A frame can hold a command of this size and its envelope with a wide
 /// margin.
@@ -308,8 +309,11 @@ impl<M: StateMachine> Proposer<M> {
         batch_result: BatchResult<Waiting<M>, M::Reply>,
         keys: Claims,
     ) {
-        // If the wait is in vain, Raft rejects the command. The epoch may end in the meantime.
-        self.raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await;
+        // The replies without an entry need a quorum too. The epoch may end in the meantime.
+        let is_answered = |(_, step): &(_, Step<M::Reply>)| matches!(step, Step::Answered(_));
+        if batch_result.steps.iter().any(is_answered) {
+            self.raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await;
+        }
         let is_over = self.database.epochs.current() != Some(epoch);
         let sealed = match batch_result.sealed {
             // Invariant 2: the batch was computed on top of a rejected command.
@@ -501,7 +505,21 @@ impl<M: StateMachine> Proposer<M> {
             sequence,
             content: Content::requests(self.database.id, items),
         };
-        self.raft.propose(epoch.term, envelope.seal(body)).await
+        let (raft, command) = (&self.raft, envelope.seal(body));
+        let deadline = Instant::now() + STALL_TIMEOUTS_MAX * raft.election_timeout_max();
+        loop {
+            let mut proposal = raft.propose(epoch.term, command.clone()).await?;
+            // The quorum can lapse until Raft's task sees the command, as while that task waits for
+            // a purge of the log. The rejection would cost a transaction its turn.
+            let may_repeat = async {
+                raft.rejects_for_now(&mut proposal).await
+                    && raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await
+                    && self.database.epochs.current() == Some(epoch)
+            };
+            if timeout_at(deadline, may_repeat).await != Ok(true) {
+                return Some(proposal);
+            }
+        }
     }
 
     /// Returns the next part of a set once the number of parts in flight is below the limit.
@@ -526,11 +544,7 @@ impl<M: StateMachine> Proposer<M> {
             }
         }
         match self.database.epochs.next_part(epoch).await {
-            Ok(part) => {
-                // The quorum can lapse while a part is encoded, and one rejection loses the set.
-                raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await;
-                (self.database.epochs.current() == Some(epoch)).then_some(part.body)
-            }
+            Ok(part) => (self.database.epochs.current() == Some(epoch)).then_some(part.body),
             Err(end) => {
                 self.handle_epoch_end(epoch, end).await;
                 None

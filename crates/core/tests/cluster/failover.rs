@@ -3,6 +3,7 @@
 use super::lab::{Lab, MS, timed};
 use super::*;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use tokio::time::sleep;
 
 /// This also checks the behavior of openraft that `Raft::end_lease_for` relies on.
@@ -162,5 +163,43 @@ async fn other_profiles_elect_at_their_documented_limits() {
         let write = async { while lab.node(2).send("new").await.is_err() {} };
         let written = tokio::time::timeout(30 * Duration::from_millis(sync_ms), write).await;
         assert!(written.is_ok(), "{sync_ms} ms");
+    }
+}
+
+/// Raft's task can stall after a command was submitted, as when it waits for a purge of the log.
+#[tokio::test(start_paused = true)]
+async fn commit_survives_a_stall_of_the_leader_at_any_step() {
+    for steps in 0..24 {
+        let mut lab = Lab::form((3, 0), 1, |id, traits| {
+            if id == 2 {
+                traits.settings = Settings::wide();
+            }
+        })
+        .await;
+        lab.kill(3).await;
+        let leader = writes::split_leader(&lab).await;
+        let mut writer = leader.member.reserve(None, SECOND).await.unwrap();
+        for line in ["a", "b", "c"] {
+            writer.run(ListRequest::Push(line.into())).await.unwrap();
+        }
+        let stall = tokio::spawn(async move {
+            for _ in 0..steps {
+                // Unlike `yield_now`, this doesn't let the other tasks run until they are idle.
+                let mut has_yielded = false;
+                std::future::poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
+                    true => Poll::Ready(()),
+                    false => {
+                        context.waker().wake_by_ref();
+                        Poll::Pending
+                    }
+                })
+                .await;
+            }
+            tokio::time::advance(700 * MS).await;
+        });
+        let failure = writer.commit(5 * SECOND).await.err();
+        assert_eq!(failure, None, "after {steps} steps");
+        stall.await.unwrap();
+        assert_eq!(lab.agreed(4).await, ["first", "a", "b", "c"]);
     }
 }
