@@ -73,7 +73,7 @@ impl Library {
         // The loader would search its own directories for a name without a slash.
         let path = std::path::absolute(path).map_err(|error| error.to_string())?;
         check_header(&path).map_err(|error| error.to_string())?;
-        if !cfg!(any(target_os = "linux", target_os = "freebsd")) {
+        if !cfg!(any(target_env = "gnu", target_os = "freebsd")) {
             check_imports(&std::fs::read(&path).map_err(|error| error.to_string())?)?;
         }
         let name = CString::new(path.as_os_str().as_encoded_bytes());
@@ -163,7 +163,7 @@ fn check_header(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Rejects a library that names one of the functions which `sqlrep` exports on Linux and FreeBSD.
+/// Rejects a library that names one of the functions which `sqlrep` exports on glibc and FreeBSD.
 /// Elsewhere, the library would pass our connection to another SQLite, which crashes the process.
 fn check_imports(library: &[u8]) -> Result<(), String> {
     for name in [
@@ -172,7 +172,7 @@ fn check_imports(library: &[u8]) -> Result<(), String> {
     ] {
         if library.windows(name.len()).any(|it| it == name.as_bytes()) {
             return Err(format!(
-                "it links to {name}, which requires Linux or FreeBSD"
+                "it links to {name}, which requires Linux with glibc, or FreeBSD"
             ));
         }
     }

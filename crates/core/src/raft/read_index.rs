@@ -1,6 +1,7 @@
 //! Obtaining a read index from Raft's task, together with the proof that this node leads.
 
 use crate::raft::proof::Stamp;
+use crate::raft::view::HAS_LEASE_CLOCK;
 use crate::raft::{Raft, entry_id, node_id};
 use crate::{EntryId, ReadError, StateMachine, Term};
 use openraft::error::{LinearizableReadError, RaftError};
@@ -54,7 +55,7 @@ impl<M: StateMachine> Raft<M> {
         let known = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
         let leased = self.linearizer(known).await;
         let needs_round = match leased {
-            Ok(index) => self.proof_age(index.term) >= lease,
+            Ok(index) => !HAS_LEASE_CLOCK || self.proof_age(index.term) >= lease,
             Err(ReadError::NotLeader { leader: None }) => {
                 self.linearizer(ReadPolicy::LeaseRead).await.is_ok()
             }

@@ -21,6 +21,10 @@ use tokio::time::Instant;
 /// Minimum and maximum interval between checks for a leader.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(20));
 
+/// Whether the system has a clock that advances during a suspension. Without one, a leader can't
+/// tell that its lease has ended.
+pub(super) const HAS_LEASE_CLOCK: bool = cfg!(any(target_os = "linux", target_os = "macos"));
+
 /// A node's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -246,7 +250,7 @@ impl<M: StateMachine> Raft<M> {
             .lease
             .valid_term(&metrics, self.node(), length)?;
         let voters = metrics.membership_config.membership().get_joint_config();
-        (self.shared.proofs.age(term, voters) < length).then_some(term)
+        (HAS_LEASE_CLOCK && self.shared.proofs.age(term, voters) < length).then_some(term)
     }
 
     /// Calls `read` with the sets of voters of the effective membership.

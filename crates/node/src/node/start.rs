@@ -53,8 +53,8 @@ fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
         options.check()?;
         if !cfg!(any(target_os = "linux", target_os = "macos")) {
             tracing::warn!(
-                "this system's clock may stop while the machine is suspended; stop the node before \
-                 a suspension, or reads that rely on its lease can be stale afterwards"
+                "this system's clock may stop while the machine is suspended, so weak reads confirm \
+                 the leadership with a quorum, and a read's freshness doesn't count a suspension"
             );
         }
         let prepared = peers::prepare(&mut options).await;
