@@ -23,8 +23,11 @@ fn bench(arguments: &[&str]) -> Run {
         (!unsteady).then_some(run)
     });
     assert_eq!(run.code, Some(0), "{run:?}");
-    let is_optimized = env!("OPT_LEVEL") != "0";
-    assert_eq!(run.err.contains("isn't optimized"), !is_optimized);
+    // Only the level of the tests' own build is known.
+    if std::env::var_os("SQLREP_TEST_PROGRAM").is_none() {
+        let is_optimized = env!("OPT_LEVEL") != "0";
+        assert_eq!(run.err.contains("isn't optimized"), !is_optimized);
+    }
     let left = std::fs::read_dir(temp_dir.path()).unwrap();
     assert_eq!(left.count(), 0, "the benchmark left files behind");
     run
