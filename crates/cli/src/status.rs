@@ -121,6 +121,10 @@ pub(crate) fn summary(client: &Client, units: Units) -> Result<String, ClientErr
         let (name, node) = (escape_control(name), text_at(it, "/node"));
         writeln!(text, "singleton  {name} {state} on node {node}")
             .expect("writing to a String can't fail");
+        for node in it["standbys"].as_array().into_iter().flatten() {
+            writeln!(text, "standby    {name} on node {}", text_at(node, ""))
+                .expect("writing to a String can't fail");
+        }
     }
     for problem in problems(client, &status)?.as_array().into_iter().flatten() {
         let (node, message) = (text_at(problem, "/node"), text_at(problem, "/message"));

@@ -247,6 +247,16 @@ impl Client {
         self.with_link(|link| link.receive(soon()))
     }
 
+    /// Like [`call_once`](Self::call_once), but leaves the response to the caller.
+    #[cfg(not(shared_library))]
+    pub(crate) fn send_once(mut self, request: &Opening) -> Result<std::os::unix::net::UnixStream> {
+        let mut frame = Vec::new();
+        request.encode(&mut frame);
+        crate::link::connect(&self.marker.socket)
+            .and_then(|mut stream| io::Write::write_all(&mut stream, &frame).map(|()| stream))
+            .map_err(|error| self.disconnect(&error))
+    }
+
     /// Sends the first request of a link to a mounted directory.
     fn call_directory(&mut self, request: &directory::Request, limit: Instant) -> Result<String> {
         self.send_other(request)?;

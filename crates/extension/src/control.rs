@@ -4,6 +4,7 @@
     reason = "the module is internal to sqlrep"
 )]
 
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use sqlrep_pages_wire::opening::Opening;
@@ -26,6 +27,17 @@ pub fn supervise(marker: Marker, request: Request) -> Result<Reply> {
         Reply::Failed(failure) => Err(failure.into()),
         reply => Ok(reply),
     }
+}
+
+/// Sends a supervisor's request, and returns the stream on which the node responds.
+pub fn send_request(marker: Marker, request: Request) -> Result<UnixStream> {
+    Client::new(marker, 0).send_once(&Opening::Supervise(request))
+}
+
+/// Returns the error for a marker that this process may not read.
+#[must_use]
+pub fn denied(marker: &Path) -> Option<Error> {
+    crate::markers::denied(marker)
 }
 
 /// Makes one attempt to open the database of a mount.

@@ -16,7 +16,11 @@ use crate::header::CacheValidity;
 use crate::snapshot::Snapshot;
 use crate::{markers, sleep};
 
-pub use crate::control::{check_served, create_database, import, notify, supervise};
+pub use crate::control::{
+    check_served, create_database, denied, import, notify, send_request, supervise,
+};
+#[cfg(target_os = "linux")]
+pub use crate::ffi::child::{DescriptorLimits, kill_group_on_close};
 #[cfg(target_os = "linux")]
 pub use crate::ffi::os::kill_with_parent;
 pub use crate::scratch::Scratch;

@@ -65,7 +65,7 @@ impl Drop for Socket {
 }
 
 /// Connects to a socket, even if its path is too long for a socket address.
-fn connect(path: &Path) -> io::Result<UnixStream> {
+pub(crate) fn connect(path: &Path) -> io::Result<UnixStream> {
     match (UnixStream::connect(path), path.parent(), path.file_name()) {
         (Err(error), Some(directory), Some(name))
             if error.kind() == io::ErrorKind::InvalidInput && cfg!(target_os = "linux") =>

@@ -66,6 +66,7 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     own.singletons = true;
     own.users = true;
     own.chains = true;
+    own.standbys = true;
     own.leader_priority = options.leader_priority;
     own.sql_memory_bytes = Some(options.sql_memory_bytes_max);
     own.rules = Some(options.rules_max.number());

@@ -4,11 +4,12 @@
 //! one-byte tag, followed by the message's fields in the order of their declaration.
 
 use std::io::{self, Read};
+use std::net::SocketAddr;
 
 use crate::chain::{AnyRequest, AnyResponse, Undecided};
 use crate::directory::{self, OpenMode};
 use crate::opening::Opening;
-use crate::singleton::{self, Action, Reply};
+use crate::singleton::{self, Action, Incumbent, Reply, Watch};
 use crate::work::Work;
 use crate::{
     CHANGED_PAGES_MAX, Commit, CommitKey, Failure, FailureKind, Hello, IMAGE_BYTES_MAX, Level,
@@ -176,6 +177,17 @@ impl Field for String {
     }
 }
 
+impl Field for SocketAddr {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.to_string().put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        let address = <String as Field>::take(input)?.parse();
+        address.map_err(|_| WireError::Malformed("a socket address is invalid"))
+    }
+}
+
 /// A list of page numbers.
 impl Field for Vec<u32> {
     fn put(&self, out: &mut Vec<u8>) {
@@ -254,6 +266,8 @@ record! { Hello { cluster, process, program, sqlite_version, wait_ms, wants_slot
 record! { Pinned { state, counter, changed, pages } }
 record! { Commit { key, base, size, written, digest } }
 record! { Failure { kind, message } }
+record! { Watch { address, age_ms, waits, seen, has_seen_address } }
+record! { Incumbent { generation, node, address } }
 record! { Undecided { state, predecessor, pages } }
 
 /// Appends a frame with the given tag and fields.
@@ -314,6 +328,8 @@ impl Message for Opening {
                 Action::Acquire(lease_ms) => frame!(out, 12, it.name, it.holder, lease_ms),
                 Action::Renew(generation) => frame!(out, 13, it.name, it.holder, generation),
                 Action::Release => frame!(out, 14, it.name, it.holder),
+                Action::Watch(watch) => frame!(out, 20, it.name, it.holder, watch),
+                Action::Locate => frame!(out, 21, it.name, it.holder),
             },
             Self::Unreplicated { directory, problem } => frame!(out, 15, directory, problem),
             Self::Create => frame!(out, 16),
@@ -324,13 +340,15 @@ impl Message for Opening {
         let input = &mut &*body;
         let opening = match u8::take(input)? {
             11 => Self::Hello(Field::take(input)?, Field::take(input)?),
-            tag @ 12..=14 => Self::Supervise(singleton::Request {
+            tag @ (12..=14 | 20 | 21) => Self::Supervise(singleton::Request {
                 name: Field::take(input)?,
                 holder: Field::take(input)?,
                 action: match tag {
                     12 => Action::Acquire(Field::take(input)?),
                     13 => Action::Renew(Field::take(input)?),
-                    _ => Action::Release,
+                    14 => Action::Release,
+                    20 => Action::Watch(Field::take(input)?),
+                    _ => Action::Locate,
                 },
             }),
             15 => Self::Unreplicated {
@@ -356,6 +374,8 @@ impl Message for Reply {
             Self::Granted(generation) => frame!(out, 139, generation),
             Self::Taken(node) => frame!(out, 140, node),
             Self::Ended => frame!(out, 141),
+            Self::Standing { other, is_due } => frame!(out, 143, other, is_due),
+            Self::Located(address) => frame!(out, 144, address),
         }
     }
 
@@ -366,6 +386,11 @@ impl Message for Reply {
             139 => Self::Granted(Field::take(input)?),
             140 => Self::Taken(Field::take(input)?),
             141 => Self::Ended,
+            143 => Self::Standing {
+                other: Field::take(input)?,
+                is_due: Field::take(input)?,
+            },
+            144 => Self::Located(Field::take(input)?),
             _ => return Err(WireError::Malformed("the response has an unknown tag")),
         };
         check(input.is_empty(), "the response has trailing bytes").map(|()| reply)

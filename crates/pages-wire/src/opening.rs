@@ -29,7 +29,7 @@ pub enum Opening {
 pub(crate) mod tests {
     use super::*;
     use crate::Message;
-    use singleton::{Action, Reply, Request};
+    use singleton::{Action, Incumbent, Reply, Request, Watch};
 
     pub(crate) fn check<M: Message + PartialEq + std::fmt::Debug>(message: &M, body: &[u8]) {
         let mut frame = Vec::new();
@@ -59,10 +59,20 @@ pub(crate) mod tests {
             &Opening::Hello(hello, Some(7)),
             &[&[11][..], &[0; 21], &[1], seven].concat(),
         );
+        let (address, address_bytes) = ("[::1]:8".parse().ok(), &b"\x01\x07\0\0\0[::1]:8"[..]);
+        let watch = Watch {
+            address,
+            age_ms: Some(7),
+            waits: true,
+            ..Watch::default()
+        };
+        let watch_bytes = [address_bytes, &[1], seven, &[1, 0, 0]].concat();
         for (tag, action, rest) in [
             (12, Action::Acquire(7), &seven[..4]),
             (13, Action::Renew(7), seven),
             (14, Action::Release, &[]),
+            (20, Action::Watch(watch), &watch_bytes),
+            (21, Action::Locate, &[]),
         ] {
             let (name, holder) = ("a".to_owned(), 7);
             let request = Opening::Supervise(Request {
@@ -81,5 +91,14 @@ pub(crate) mod tests {
         check(&Reply::Granted(7), &[&[139], seven].concat());
         check(&Reply::Taken("a".to_owned()), &[&[140], text].concat());
         check(&Reply::Ended, &[141]);
+        let (generation, node, is_due) = (7, "a".to_owned(), false);
+        let other = Some(Incumbent {
+            generation,
+            node,
+            address,
+        });
+        let bytes = [&[143, 1], seven, text, address_bytes, &[0]].concat();
+        check(&Reply::Standing { other, is_due }, &bytes);
+        check(&Reply::Located("a".to_owned()), &[&[144], text].concat());
     }
 }

@@ -1,6 +1,7 @@
 //! The lease with which one of several supervisors runs a program.
 //! `docs/internals/decisions/0010-singletons.md` has the rules.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::Failure;
@@ -36,8 +37,39 @@ pub enum Action {
     Acquire(u32),
     /// More time for this generation.
     Renew(u64),
-    /// The end of its lease, if it has one. Its program must not be running.
+    /// The end of its lease, and of its place among the standbys. Its program must not be running.
     Release,
+    /// A [`Reply::Standing`]. It never grants the lease. Release 0.1.5 responds as incompatible,
+    /// and so does a node whose leader runs that release.
+    Watch(Watch),
+    /// The node's advertised Raft address. Release 0.1.5 responds as incompatible.
+    Locate,
+}
+
+/// What a supervisor tells the leader about itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Watch {
+    /// Where its program accepts connections while it runs.
+    pub address: Option<SocketAddr>,
+    /// The time since its start, if it wants to take over.
+    pub age_ms: Option<u64>,
+    /// Whether the leader may wait until it has news.
+    pub waits: bool,
+    /// The generation that it believes to be active.
+    pub seen: Option<u64>,
+    /// Whether it knows the address of that generation.
+    pub has_seen_address: bool,
+}
+
+/// The instance that has the lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Incumbent {
+    /// The number of this start of the program.
+    pub generation: u64,
+    /// The name of its supervisor's node.
+    pub node: String,
+    /// Its address, if the current leader has heard of one.
+    pub address: Option<SocketAddr>,
 }
 
 /// A supervisor's request.
@@ -60,6 +92,15 @@ pub enum Reply {
     Taken(String),
     /// The supervisor's generation has ended.
     Ended,
+    /// The state of the singleton.
+    Standing {
+        /// The instance of another supervisor.
+        other: Option<Incumbent>,
+        /// Whether it is the supervisor's turn to acquire the lease.
+        is_due: bool,
+    },
+    /// The node's host and port.
+    Located(String),
     /// The request may or may not have had an effect.
     Failed(Failure),
 }

@@ -24,6 +24,10 @@ pub struct Capabilities {
     /// Whether the node, as the leader, accepts chains of commits.
     #[doc(hidden)]
     pub chains: bool,
+    /// Whether the node serves the watches of supervisors, and takes the writer from a singleton's
+    /// former instance.
+    #[doc(hidden)]
+    pub standbys: bool,
     /// The node's preference for being the leader.
     pub leader_priority: i32,
     /// The memory that the node can provide for a write.
@@ -54,6 +58,7 @@ impl Capabilities {
             singletons: find("singletons").is_some(),
             users: find("users").is_some(),
             chains: find("chains").is_some(),
+            standbys: find("standbys").is_some(),
             leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
             sql_memory_bytes: find("memory").and_then(|value| value.parse().ok()),
             rules: find("rules").and_then(|value| value.parse().ok()),
@@ -80,6 +85,7 @@ impl Capabilities {
             self.singletons.then(|| "+singletons".to_owned()),
             self.users.then(|| "+users".to_owned()),
             self.chains.then(|| "+chains".to_owned()),
+            self.standbys.then(|| "+standbys".to_owned()),
             (self.leader_priority != 0).then(|| format!("+priority.{}", self.leader_priority)),
             self.sql_memory_bytes
                 .map(|bytes| format!("+memory.{bytes}")),
@@ -105,6 +111,7 @@ mod tests {
             singletons: false,
             users: false,
             chains: false,
+            standbys: false,
             leader_priority: -2,
             sql_memory_bytes: Some(32),
             rules: Some(8),
@@ -121,6 +128,7 @@ mod tests {
             "v1+singletons",
             "v1+users",
             "v1+chains",
+            "v1+standbys",
             "v1+loads+rules.4",
         ] {
             assert_eq!(Capabilities::decode(text).encode("v1", None), text);

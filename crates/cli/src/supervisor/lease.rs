@@ -1,38 +1,47 @@
 //! Obtains and renews the lease of a singleton through a mount's socket. The rules are those of
 //! `docs/internals/decisions/0010-singletons.md`.
 
+mod caller;
+
 use super::deadline::Deadline;
 use crate::terminal;
+use caller::{Caller, read};
 use sqlrep_env::{Clock, Env};
 use sqlrep_extension::Error;
-use sqlrep_extension::direct::{check_served, read_marker, supervise};
-use sqlrep_pages_wire::singleton::{Action, GENERATION_VARIABLE, Reply, Request, deadlines};
-use sqlrep_pages_wire::{Marker, directory};
+use sqlrep_extension::direct::check_served;
+use sqlrep_pages_wire::singleton::{
+    Action, GENERATION_VARIABLE, Incumbent, Reply, Watch, deadlines,
+};
 use std::cell::{Cell, RefCell};
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 /// It outlasts an election or a restart of the node, and a successor still starts within 15 s.
 const LEASE_MS: u32 = 10_000;
 
-/// The pause between two requests.
+/// The pauses after a renewal that succeeded, and after one that failed. Both count against the
+/// 7.5 s until the program is stopped, of which 7 s are promised to an outage.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(400);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause before any other request is repeated.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Time for which a release is retried, as during a change of the leader.
 const RELEASE_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Lease {
-    name: String,
-    holder: u64,
+    caller: Caller,
     clock: Arc<dyn Clock>,
-    /// The program's mounts. Requests go to the first.
-    mounts: Arc<[PathBuf]>,
-    /// The first mount, as it was last read. The lock keeps a release behind an abandoned request.
-    marker: Arc<Mutex<Option<Marker>>>,
+    started: Instant,
+    /// Where the program accepts connections.
+    address: Cell<Option<SocketAddr>>,
+    view: watch::Sender<View>,
     /// Whether the cluster may have a record of this supervisor.
     may_hold: Cell<bool>,
     /// Whether the leader has ever answered, which shows that the set-up is right.
@@ -60,30 +69,25 @@ pub(super) struct Loss {
     pub(super) kill_at: Deadline,
 }
 
-/// Reads the marker of a mount or a mounted directory, which its node may have yet to write.
-fn read(mount: &Path) -> Result<Marker, Error> {
-    let path = match mount.is_dir() {
-        true => mount.join(directory::MARKER),
-        false => mount.to_owned(),
-    };
-    let mount = mount.display();
-    if path
-        .metadata()
-        .is_err_and(|error| error.kind() == ErrorKind::NotFound)
-    {
-        return Err(Error::Unavailable(format!("no node has mounted {mount}")));
-    }
-    match read_marker(&path) {
-        Ok(marker) if marker.cluster.is_empty() => {
-            Err(Error::Unavailable("the node has no cluster yet".to_owned()))
-        }
-        read => read.map_err(|error| {
-            let advice = "it must be a path that the node has mounted";
-            Error::Rejected(format!(
-                "failed to use the mount {mount}: {error}; {advice}"
-            ))
-        }),
-    }
+/// What this supervisor knows of its singleton.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct View {
+    /// The instance that has the lease. It stays while the node or the leader is unreachable.
+    pub(super) active: Option<Active>,
+    /// Whether this supervisor has the lease or could take it over, according to its last request.
+    pub(super) is_ready: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Active {
+    /// It is 0 for another's instance if the node or the leader runs release 0.1.5.
+    pub(super) generation: u64,
+    pub(super) is_here: bool,
+    pub(super) address: Option<SocketAddr>,
+}
+
+fn unexpected(reply: &Reply) -> Error {
+    Error::Rejected(format!("the node sent the unexpected response {reply:?}"))
 }
 
 impl Lease {
@@ -98,11 +102,11 @@ impl Lease {
         }
         let env = Env::real();
         Ok(Self {
-            name: name.to_owned(),
-            holder: env.entropy.next(),
+            caller: Caller::new(name, env.entropy.next(), mounts),
             clock: env.clock,
-            mounts: mounts.into(),
-            marker: Arc::default(),
+            started: Instant::now(),
+            address: Cell::new(None),
+            view: watch::Sender::default(),
             may_hold: Cell::new(false),
             has_worked: Cell::new(false),
             said: RefCell::default(),
@@ -115,7 +119,7 @@ impl Lease {
 
     fn say(&self, state: &str) {
         if self.said.replace(state.to_owned()) != state {
-            terminal::note(&format!("singleton {}: {state}\n", self.name));
+            terminal::note(&format!("singleton {}: {state}\n", self.caller.name));
         }
     }
 
@@ -123,7 +127,7 @@ impl Lease {
         &self,
         is_moving_in: impl Fn(usize) -> bool,
     ) -> Result<(), String> {
-        for (at, mount) in self.mounts.iter().enumerate() {
+        for (at, mount) in self.caller.mounts.iter().enumerate() {
             let check = |marker| {
                 if is_moving_in(at) {
                     Ok(())
@@ -146,7 +150,7 @@ impl Lease {
             _ => {
                 return Err(format!(
                     "failed to run the singleton {}: {error}",
-                    self.name
+                    self.caller.name
                 ));
             }
         };
@@ -155,70 +159,219 @@ impl Lease {
         Ok(())
     }
 
-    async fn call(&self, action: Action) -> Result<Reply, Error> {
-        let (name, holder, mounts) = (self.name.clone(), self.holder, self.mounts.clone());
-        let mut first = self.marker.clone().lock_owned().await;
-        let called = tokio::task::spawn_blocking(move || {
-            if matches!(action, Action::Acquire(_)) {
-                mounts.iter().try_for_each(|it| check_served(read(it)?))?;
-                *first = Some(read(&mounts[0])?);
-            }
-            match first.clone() {
-                Some(marker) => supervise(
-                    marker,
-                    Request {
-                        name,
-                        holder,
-                        action,
-                    },
+    /// Waits for the node, and returns its advertised Raft address.
+    pub(super) async fn node_address(&self) -> Result<String, String> {
+        loop {
+            let error = match self.caller.ask(Action::Locate).await {
+                Ok(Some(Reply::Located(address))) => return Ok(address),
+                Ok(Some(other)) => unexpected(&other),
+                Ok(None) => Error::Rejected(
+                    "the node runs an earlier release, which can't register the program's \
+                     address; upgrade it first"
+                        .to_owned(),
                 ),
-                None => Ok(Reply::Ended),
-            }
+                Err(error) => error,
+            };
+            self.pause_after(error).await?;
+        }
+    }
+
+    /// Sets the address that the other supervisors learn while this one has the lease.
+    pub(super) fn register(&self, address: SocketAddr) {
+        self.address.set(Some(address));
+    }
+
+    /// The view changes only while a method of this lease runs.
+    pub(super) fn view(&self) -> watch::Receiver<View> {
+        self.view.subscribe()
+    }
+
+    fn show(&self, change: impl FnOnce(&mut View)) {
+        self.view.send_if_modified(|view| {
+            let before = view.clone();
+            change(view);
+            *view != before
         });
-        called
-            .await
-            .map_err(|error| Error::Rejected(error.to_string()))?
+    }
+
+    fn show_other(&self, other: Option<&Incumbent>) {
+        self.show(|view| {
+            let known = view.active.take();
+            view.active = other.map(|it| {
+                // A new leader may have yet to hear the address.
+                let same = known.filter(|known| known.generation == it.generation);
+                Active {
+                    generation: it.generation,
+                    is_here: false,
+                    address: it.address.or(same.and_then(|same| same.address)),
+                }
+            });
+        });
+    }
+
+    fn show_end(&self) {
+        self.show(|view| {
+            view.active.take_if(|it| it.is_here);
+            view.is_ready = false;
+        });
+    }
+
+    fn stand_by(&self, other: &Incumbent) {
+        self.has_worked.set(true);
+        self.may_hold.set(false);
+        self.show_other(Some(other));
+        self.show(|view| view.is_ready = true);
+        let node = &other.node;
+        self.say(&format!("standing by for the instance on node {node}"));
+    }
+
+    /// Returns a request for news, from a supervisor that doesn't want to take over.
+    fn watch(&self) -> Watch {
+        let seen = self.view.borrow().active.clone().filter(|it| !it.is_here);
+        Watch {
+            address: self.address.get(),
+            age_ms: None,
+            waits: true,
+            seen: seen.as_ref().map(|it| it.generation),
+            has_seen_address: seen.is_some_and(|it| it.address.is_some()),
+        }
     }
 
     /// Waits until the program may start.
     pub(super) async fn acquire(&self) -> Result<Grant, String> {
         loop {
-            let (sent, held) = (self.now(), self.may_hold.replace(true));
-            let reply = self.call(Action::Acquire(LEASE_MS)).await;
-            match reply.inspect(|_| self.has_worked.set(true)) {
-                Ok(Reply::Granted(generation)) => {
-                    self.say("starting the program here");
-                    let grant = Grant { generation, sent };
-                    // This process may have been frozen since it sent the request.
-                    if !grant.deadlines().0.has_passed() {
-                        return Ok(grant);
+            let held = self.may_hold.get();
+            match self.acquire_in_turn().await {
+                Ok(Some(grant)) => return Ok(grant),
+                Ok(None) => {}
+                Err(error) => {
+                    self.show(|view| view.is_ready = false);
+                    let paused = self.pause_after(error).await;
+                    paused.inspect_err(|_| self.may_hold.set(held))?;
+                }
+            }
+        }
+    }
+
+    /// Stands by until it is this supervisor's turn. Returns false at once if the node or the
+    /// leader runs release 0.1.5, which has no turns.
+    async fn wait_for_turn(&self) -> Result<bool, Error> {
+        let mut waits = false;
+        loop {
+            let age_ms = u64::try_from(self.started.elapsed().as_millis()).ok();
+            let watch = Watch {
+                age_ms,
+                waits,
+                ..self.watch()
+            };
+            match self.caller.ask(Action::Watch(watch)).await {
+                Ok(None) => return Ok(false),
+                Ok(Some(Reply::Standing {
+                    other: None,
+                    is_due,
+                })) => {
+                    // Only an attempt shows whether the cluster admits another singleton.
+                    self.show_other(None);
+                    if is_due {
+                        return Ok(true);
                     }
                 }
-                Ok(Reply::Taken(node)) => {
-                    self.may_hold.set(false);
-                    self.say(&format!("standing by for the instance on node {node}"));
-                    sleep(PAUSE).await;
+                Ok(Some(Reply::Standing {
+                    other: Some(other), ..
+                })) => self.stand_by(&other),
+                Ok(Some(other)) => return Err(unexpected(&other)),
+                // Every change of the leader ends a wait, so only the next request tells more.
+                Err(_) if waits => {
+                    waits = false;
+                    continue;
                 }
-                Ok(other) => {
-                    return Err(format!("the node sent the unexpected response {other:?}"));
+                Err(error) => return Err(error),
+            }
+            waits = true;
+        }
+    }
+
+    async fn acquire_in_turn(&self) -> Result<Option<Grant>, Error> {
+        let can_watch = self.wait_for_turn().await?;
+        self.may_hold.set(true);
+        let sent = self.now();
+        match self.caller.call(Action::Acquire(LEASE_MS)).await? {
+            Reply::Granted(generation) => {
+                self.has_worked.set(true);
+                let grant = Grant { generation, sent };
+                // This process may have been frozen since it sent the request.
+                if grant.deadlines().0.has_passed() {
+                    return Ok(None);
                 }
-                Err(error) => self
-                    .pause_after(error)
-                    .await
-                    .inspect_err(|_| self.may_hold.set(held))?,
+                self.say("starting the program here");
+                let active = Some(Active {
+                    generation,
+                    is_here: true,
+                    address: self.address.get(),
+                });
+                self.show(|view| (view.active, view.is_ready) = (active, true));
+                Ok(Some(grant))
+            }
+            // The next watch describes the instance that was faster.
+            Reply::Taken(_) if can_watch => Ok(None),
+            Reply::Taken(node) => {
+                self.stand_by(&Incumbent {
+                    generation: 0,
+                    node,
+                    address: None,
+                });
+                sleep(PAUSE).await;
+                Ok(None)
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Keeps the view current after the release.
+    pub(super) async fn follow(&self) -> Infallible {
+        loop {
+            match self.caller.ask(Action::Watch(self.watch())).await {
+                Ok(Some(Reply::Standing { other, .. })) => self.show_other(other.as_ref()),
+                _ => sleep(PAUSE).await,
+            }
+        }
+    }
+
+    /// Tells every new leader the address of the running program.
+    async fn advertise(&self) -> Infallible {
+        loop {
+            // The renewals report a failure, or the end of the lease.
+            let reply = self.caller.ask(Action::Watch(self.watch())).await;
+            if !matches!(reply, Ok(Some(Reply::Standing { other: None, .. }))) {
+                sleep(PAUSE).await;
             }
         }
     }
 
     /// Renews the lease until the program has to stop (rule 1).
-    pub(super) async fn keep(&self, mut grant: Grant) -> Loss {
+    pub(super) async fn keep(&self, grant: Grant) -> Loss {
+        let loss = tokio::select! {
+            biased;
+            loss = self.renew(grant) => loss,
+            never = self.advertise(), if self.address.get().is_some() => match never {},
+        };
+        self.show_end();
+        loss
+    }
+
+    async fn renew(&self, mut grant: Grant) -> Loss {
         self.said.take();
-        let mut cause = None;
+        let mut cause: Option<String> = None;
         loop {
             let (stop_at, kill_at) = grant.deadlines();
+            self.show(|view| view.is_ready = cause.is_none());
+            let pause = cause.as_ref().map_or(RENEWAL_PAUSE, |_| RETRY_PAUSE);
             let renewal = async {
-                sleep(PAUSE).await;
-                (self.now(), self.call(Action::Renew(grant.generation)).await)
+                sleep(pause).await;
+                (
+                    self.now(),
+                    self.caller.call(Action::Renew(grant.generation)).await,
+                )
             };
             let renewed = tokio::select! {
                 () = stop_at.wait() => None,
@@ -244,9 +397,15 @@ impl Lease {
 
     /// Lets a successor start at once. The program must have stopped.
     pub(super) async fn release(&self) {
+        self.show_end();
+        if !self.may_hold.get() {
+            // A standby that stays in the line only delays a takeover by a moment.
+            let left = timeout(PAUSE, self.caller.ask(Action::Release)).await;
+            tracing::debug!(?left, "asked to leave the line of standbys");
+        }
         let begun = Instant::now();
         while self.may_hold.get()
-            && let Err(error) = self.call(Action::Release).await
+            && let Err(error) = self.caller.call(Action::Release).await
         {
             if begun.elapsed() >= RELEASE_MAX {
                 tracing::warn!(%error, "failed to give up the lease; a successor waits for its end");
@@ -292,7 +451,7 @@ mod tests {
             Instant::now(),
         );
         lease.clock = Arc::new(Suspended(began));
-        let _unanswered_request = lease.marker.lock().await;
+        let _unanswered_request = lease.caller.marker.lock().await;
         let (generation, sent) = (1, lease.now());
         let loss = lease.keep(Grant { generation, sent }).await;
         assert_eq!(began.elapsed(), SECOND + PAUSE);

@@ -2,7 +2,8 @@
 //! position on every member.
 //!
 //! Invariant: the write queues are paused until the outcome of the entry is known, and all
-//! speculatively executed requests precede the entry in the log.
+//! speculatively executed requests precede the entry in the log. The exception is an *amendment*,
+//! which changes nothing that an epoch depends on.
 
 use crate::cluster::Membership;
 use crate::peers::ChangeError;
@@ -33,24 +34,49 @@ impl<M: StateMachine> Membership<M> {
                 () = sender.closed() => return,
                 () = writes.writers.drained() => {}
             }
+            let changed = propose(&state, &writes, from, to).await;
+            if matches!(changed, Ok(true)) {
+                state.writing.end_if(|_| true).await;
+            }
             // The send fails only if the caller has stopped waiting.
-            sender.send(propose(&state, &writes, from, to).await).ok();
+            sender.send(changed.map(drop)).ok();
+        });
+        let stopped = ChangeError::NotLeader { leader: None };
+        receiver.await.unwrap_or(Err(stopped))
+    }
+
+    /// See [`Member::amend_settings`](crate::Member::amend_settings).
+    pub(crate) async fn amend_settings(
+        &self,
+        from: Bytes,
+        to: Bytes,
+        guard: impl Send + 'static,
+    ) -> Result<(), ChangeError> {
+        let lock = self.lock_changes().await;
+        self.ensure_leader()?;
+        let (state, writes) = (self.state.clone(), self.writes.clone());
+        let (sender, receiver) = oneshot::channel();
+        self.tasks.spawn_request(async move {
+            let changed = propose(&state, &writes, from, to).await;
+            drop((lock, guard));
+            // The send fails only if the caller has stopped waiting.
+            sender.send(changed.map(drop)).ok();
         });
         let stopped = ChangeError::NotLeader { leader: None };
         receiver.await.unwrap_or(Err(stopped))
     }
 }
 
-/// Proposes the change, and ends the epoch once it has been applied. The queue must be paused.
+/// Proposes the change, and waits until it is applied. Returns whether it needed an entry.
 async fn propose<M: StateMachine>(
     state: &LocalState<M>,
     writes: &Writes<M>,
     from: Bytes,
     to: Bytes,
-) -> Result<(), ChangeError> {
+) -> Result<bool, ChangeError> {
     let is_current = |settings: &Bytes| state.metadata.borrow().settings == *settings;
     if is_current(&to) {
-        return Ok(()); // An earlier attempt succeeded, but its response was lost.
+        return Ok(false); // An earlier attempt succeeded, but its response was lost.
     }
     let content = Content::Settings {
         from,
@@ -71,6 +97,5 @@ async fn propose<M: StateMachine>(
         let what = "the cluster settings were changed concurrently: check them and retry";
         return Err(ChangeError::refused(what));
     }
-    state.writing.end_if(|_| true).await;
-    Ok(())
+    Ok(true)
 }

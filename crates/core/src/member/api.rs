@@ -4,7 +4,7 @@ use crate::cluster::{BootstrapPlan, JoinOutcome};
 use crate::deadline::after;
 use crate::divergence::Comparison;
 use crate::member::{Member, checkpoints};
-use crate::peers::{ChangeRequest, PeerError, PeerRequest, PeerResponse};
+use crate::peers::{ChangeError, ChangeRequest, PeerError, PeerRequest, PeerResponse};
 use crate::state::Cluster;
 use crate::write::{ReserveOptions, Reserved, Route, WriterHolder, Written};
 use crate::{
@@ -495,6 +495,24 @@ impl<M: StateMachine> Member<M> {
     ) -> Result<(), MemberError> {
         let change = ChangeRequest::Settings { from, to };
         self.change(change, wait_max).await
+    }
+
+    /// Like [`change_settings`](Self::change_settings), but only on the leader, and while writes
+    /// continue. `guard` is kept until the entry is applied or no write can follow it in its term,
+    /// even if the caller stops waiting.
+    ///
+    /// # Errors
+    ///
+    /// As for `change_settings`, but without a time limit.
+    #[doc(hidden)]
+    pub async fn amend_settings(
+        &self,
+        from: Bytes,
+        to: Bytes,
+        guard: impl Send + 'static,
+    ) -> Result<(), MemberError> {
+        let amended = self.inner.membership.amend_settings(from, to, guard);
+        amended.await.map_err(ChangeError::error)
     }
 
     async fn change(&self, change: ChangeRequest, wait_max: Duration) -> Result<(), MemberError> {

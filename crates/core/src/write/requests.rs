@@ -32,6 +32,8 @@ pub(crate) struct CommitCall<M: StateMachine> {
     pub(super) key: Option<Key>,
     /// Further changes for the same entry. Each is made only if the previous ones were.
     pub(super) followers: Vec<Follower<M>>,
+    /// Kept until Raft has the whole commit, or never will.
+    pub(super) guards: Vec<tokio::sync::OwnedRwLockReadGuard<()>>,
     pub(super) to: oneshot::Sender<Result<ProposedOf<M>, WriteError>>,
 }
 

@@ -209,6 +209,8 @@ impl Claim {
         let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
         mounts.node.writer_process.store(process, Ordering::Relaxed);
+        let generation =
+            (client.generation).filter(|it| mounts.storage.settings.get().has_generation(*it));
         let keeper = Keeper::spawn(Box::pin(async move {
             let keep = async {
                 if let Some(chain) = chain {
@@ -223,6 +225,8 @@ impl Claim {
                 biased;
                 () = keep => true,
                 () = reach(&end) => false,
+                // A frozen instance of a singleton must not block its successor.
+                () = mounts.wait_for_end_of(generation) => true,
             };
             if is_in_use && !has_ended {
                 mounts.node.writer_timeouts.fetch_add(1, Ordering::Relaxed);
@@ -289,6 +293,16 @@ impl Drop for Claim {
 }
 
 impl Mounts {
+    async fn wait_for_end_of(&self, generation: Option<u64>) {
+        let Some(generation) = generation else {
+            return std::future::pending().await;
+        };
+        let settings = &self.storage.settings;
+        settings
+            .wait_until(|it| !it.has_generation(generation))
+            .await;
+    }
+
     fn forget_writer_process(&self, client: &Client) {
         let (process, order) = (&self.node.writer_process, Ordering::Relaxed);
         // The exchange fails if another client has obtained the writer in the meantime.

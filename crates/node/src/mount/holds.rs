@@ -11,6 +11,7 @@
 //! remembers such a Release, and that hold never starts.
 
 use super::GRACE;
+use super::fence::Fence;
 use super::workers::PageWorkers;
 use crate::WRITE_WAIT_MAX;
 use crate::machine::{Machine, Member, ModeEpoch};
@@ -52,7 +53,7 @@ pub(super) struct PendingCommit {
 }
 
 impl PendingCommit {
-    /// Adds the pages to the epoch's next entry. No change of the settings can come in between.
+    /// Adds the pages to the epoch's next entry. The [`Fence`] keeps its generation from ending.
     fn run(&self, epoch: &mut ModeEpoch, settings: &SharedSettings, is_last: bool) -> Step<Reply> {
         let rejected = |what: &str| {
             let what = what.to_owned();
@@ -191,11 +192,17 @@ pub(crate) struct HoldService {
     /// Accessed only while `holds` is locked.
     early_releases: Lock<VecDeque<HoldId>>,
     settings: SharedSettings,
+    fence: Arc<Fence>,
 }
 
 impl HoldService {
-    pub(super) fn new(workers: Arc<PageWorkers>, settings: SharedSettings) -> Self {
+    pub(super) fn new(
+        workers: Arc<PageWorkers>,
+        settings: SharedSettings,
+        fence: Arc<Fence>,
+    ) -> Self {
         Self {
+            fence,
             settings,
             workers,
             holds: Arc::default(),
@@ -398,12 +405,18 @@ impl HoldService {
                 _ = self.wait_for_hold(next, |now| now != Progress::Waiting) => {}
             }
         }
+        let generations = chain.iter().filter_map(|it| it.terms.generation).collect();
+        let guards = tokio::select! {
+            biased;
+            guards = self.fence.enter(generations) => guards,
+            error = writer.lost() => return Err(error),
+        };
         let (count, wait_max) = (chain.len(), time_for(&chain, WRITE_WAIT_MAX));
         let jobs = Vec::from_iter((1..).zip(chain).map(|(number, commit)| {
             let (settings, header) = (self.settings.clone(), commit.terms.header);
             let job = move |epoch: &mut ModeEpoch| commit.run(epoch, &settings, number == count);
             (job, commit_key(header.key, header.base_index))
         }));
-        Box::pin(writer.commit_chain(jobs, wait_max)).await
+        Box::pin(writer.commit_chain(jobs, guards, wait_max)).await
     }
 }

@@ -1,8 +1,12 @@
 //! The leader's side of singletons: their records in the log, and their leases in its memory.
 //! The rules are those of `docs/internals/decisions/0010-singletons.md`.
 
-use crate::peer::{Peers, SingletonCall, SingletonResult, Tenure};
-use crate::settings::{Instance, StoredSettings};
+use super::fence::Fence;
+use super::roster::{Roster, WATCH_MAX};
+use crate::peer::{Peers, SingletonCall, SingletonResult, Tenure, Watcher};
+use crate::settings::{Instance, SharedSettings, StoredSettings};
+use crate::storage::Storage;
+use bytes::Bytes;
 use sqlrep_core::{ReadBound, ReadLevel, Term, WriteError};
 use sqlrep_env::{Clock, Moment};
 use sqlrep_pages_wire::singleton::CALL_MAX;
@@ -10,6 +14,7 @@ use sqlrep_service::monitor::SingletonStatus;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Maximum number of singletons. Each start writes the records of all.
 const SINGLETONS_MAX: usize = 64;
@@ -21,6 +26,9 @@ pub(crate) struct Leases {
     peers: Peers,
     clock: Arc<dyn Clock>,
     renewals: Mutex<Renewals>,
+    settings: SharedSettings,
+    fence: Arc<Fence>,
+    roster: Roster,
 }
 
 fn failed(why: impl ToString) -> WriteError {
@@ -29,12 +37,14 @@ fn failed(why: impl ToString) -> WriteError {
 }
 
 impl Leases {
-    pub(super) fn new(peers: Peers, clock: Arc<dyn Clock>) -> Self {
-        let renewals = Mutex::default();
+    pub(super) fn new(peers: Peers, storage: &Storage, fence: Arc<Fence>) -> Self {
         Self {
             peers,
-            clock,
-            renewals,
+            clock: storage.env().clock.clone(),
+            renewals: Mutex::default(),
+            settings: storage.settings.clone(),
+            fence,
+            roster: Roster::default(),
         }
     }
 
@@ -53,8 +63,12 @@ impl Leases {
     }
 
     fn has_lease(&self, instance: &Instance, term: Term, at: Moment) -> bool {
+        at < self.end_of_lease(instance, term)
+    }
+
+    fn end_of_lease(&self, instance: &Instance, term: Term) -> Moment {
         let renewed = self.with_renewal((term, instance.generation), |renewed| *renewed);
-        at < renewed.after(Duration::from_millis(instance.lease_ms.into()))
+        renewed.after(Duration::from_millis(instance.lease_ms.into()))
     }
 
     /// Returns this node's term, once a majority has confirmed it and its entries are applied.
@@ -77,12 +91,24 @@ impl Leases {
         let mut settings = before.clone();
         let all = &mut settings.singletons;
         let tenure = match call {
+            SingletonCall::Watch {
+                watcher,
+                waits,
+                seen,
+                has_seen_address,
+            } => {
+                let wait_max = if waits { WATCH_MAX } else { Duration::ZERO };
+                return self
+                    .watch(term, &watcher, (seen, has_seen_address), wait_max)
+                    .await;
+            }
             SingletonCall::Renew { generation } if before.has_generation(generation) => {
                 self.with_renewal((term, generation), |renewed| *renewed = self.now());
                 Tenure::Granted(generation)
             }
             SingletonCall::Renew { .. } => Tenure::Ended,
             SingletonCall::Release { holder } => {
+                self.roster.leave(holder);
                 all.retain(|_, it| it.holder != holder);
                 Tenure::Ended
             }
@@ -92,6 +118,7 @@ impl Leases {
                     it.holder != instance.holder && self.has_lease(it, term, received)
                 });
                 if let Some(other) = all.get(&name) {
+                    (self.roster).enter_polling(name, instance.holder, instance.node)?;
                     return Ok(Tenure::Taken(other.node.clone()));
                 }
                 self.admit(&before, all.len())
@@ -100,11 +127,86 @@ impl Leases {
             }
         };
         if settings != before {
-            let changed =
-                (self.peers.member).change_settings(from, settings.encode().into(), CALL_MAX);
-            changed.await.map_err(failed)?;
+            let recorded = timeout(CALL_MAX, self.record((from, &before), &settings)).await;
+            recorded.map_err(|_| failed("the singleton's record wasn't committed in time"))??;
         }
         Ok(tenure)
+    }
+
+    /// Changes the records, after all commits of the generations that this ends.
+    async fn record(
+        &self,
+        (from, before): (Bytes, &StoredSettings),
+        after: &StoredSettings,
+    ) -> Result<(), WriteError> {
+        let (member, to) = (&self.peers.member, after.encode().into());
+        if !self.peers.support_standbys() {
+            let changed = member.change_settings(from, to, CALL_MAX);
+            return changed.await.map_err(failed);
+        }
+        let generations = before.singletons.values().map(|it| it.generation);
+        let ended = generations
+            .filter(|it| !after.has_generation(*it))
+            .collect();
+        let guards = self.fence.close(ended).await;
+        let amended = member.amend_settings(from, to, guards);
+        amended.await.map_err(failed)
+    }
+
+    /// Waits until the instance isn't the one that `watcher` has seen, or until it is its turn.
+    async fn watch(
+        &self,
+        term: Term,
+        watcher: &Watcher,
+        (seen, has_seen_address): (Option<u64>, bool),
+        wait_max: Duration,
+    ) -> SingletonResult {
+        let (leadership, since) = (self.peers.member.leadership()?, Instant::now());
+        let deadline = since + wait_max;
+        self.roster.enter(watcher.clone())?;
+        loop {
+            let (roster_changed, settings) = (self.roster.changed(), self.settings.get());
+            let (record, now) = (settings.singletons.get(&watcher.name), Instant::now());
+            let (tenure, is_news, next) =
+                match record.filter(|it| self.has_lease(it, term, self.now())) {
+                    Some(it) if it.holder != watcher.holder => {
+                        let (generation, node) = (it.generation, it.node.clone());
+                        let address = self.roster.address_of(it.holder);
+                        let is_news =
+                            seen != Some(generation) || (address.is_some() && !has_seen_address);
+                        let left = self.end_of_lease(it, term).since(self.now());
+                        (
+                            Tenure::Occupied {
+                                generation,
+                                node,
+                                address,
+                            },
+                            is_news,
+                            Some(now + left),
+                        )
+                    }
+                    own => {
+                        let turn = match own {
+                            // Rule 4.
+                            Some(_) => watcher.age_ms.map(|_| now),
+                            // If the vacancy is news, the next watch waits for the turn.
+                            None => self.roster.turn(watcher, seen.map_or(since, |_| now)),
+                        };
+                        let is_due = turn.is_some_and(|turn| turn <= now);
+                        (Tenure::Vacant { is_due }, is_due || seen.is_some(), turn)
+                    }
+                };
+            if is_news || now >= deadline {
+                return Ok(tenure);
+            }
+            tokio::select! {
+                biased;
+                () = leadership.lost() => return Err(WriteError::NotLeader { leader: None }),
+                () = self.settings.wait_until(|it| it.singletons.get(&watcher.name) != record) => {}
+                () = roster_changed => {}
+                () = sleep_until(next.map_or(deadline, |next| next.min(deadline))) => {}
+            }
+        }
     }
 
     fn admit(&self, before: &StoredSettings, others: usize) -> Result<(), String> {
@@ -117,16 +219,34 @@ impl Leases {
         }
     }
 
-    /// Describes the singletons of `settings`, if this node is the leader.
-    pub(crate) fn status(&self, settings: &StoredSettings) -> BTreeMap<String, SingletonStatus> {
+    /// Returns the singleton and the node of each standby, starting with the next in line.
+    pub(crate) fn standbys(&self) -> Vec<(String, String)> {
+        let mut all = Vec::new();
+        for (name, instance) in &self.settings.get().singletons {
+            let line = self.roster.line(name).into_iter();
+            let others = line.filter(|it| it.holder != instance.holder);
+            all.extend(others.map(|it| (it.name, it.node)));
+        }
+        all
+    }
+
+    /// Describes the singletons, if this node is the leader.
+    pub(crate) fn status(&self) -> BTreeMap<String, SingletonStatus> {
         let (member, term) = (&self.peers.member, self.peers.member.term());
         // A lease must not count from before the election.
         let leads = member.leadership().is_ok();
         let describe = |(name, it): (&String, &Instance)| {
             let (node, running) = (it.node.clone(), self.has_lease(it, term, self.now()));
-            (name.clone(), SingletonStatus { node, running })
+            (
+                name.clone(),
+                SingletonStatus {
+                    node,
+                    running,
+                    standbys: None,
+                },
+            )
         };
-        settings
+        (self.settings.get())
             .singletons
             .iter()
             .filter(|_| leads)

@@ -2,6 +2,7 @@
 //! databases share.
 
 use super::boards::Boards;
+use super::fence::Fence;
 use super::holds::HoldService;
 use super::leases::Leases;
 use super::reading::PageReader;
@@ -67,13 +68,14 @@ impl NodeMounts {
         disk: Arc<dyn Disk>,
     ) -> Arc<Self> {
         let workers = Arc::new(PageWorkers::new(storage.clone()));
+        let fence = Arc::new(Fence::default());
         Arc::new(Self {
-            leases: Leases::new(peers.clone(), storage.env().clock.clone()),
+            leases: Leases::new(peers.clone(), storage, fence.clone()),
             supervisors: Supervisors::new(peers.clone(), storage.clone(), gate.clone()),
             unreplicated: Unreplicated::default(),
             gate,
             disk,
-            holds: HoldService::new(workers.clone(), storage.settings.clone()),
+            holds: HoldService::new(workers.clone(), storage.settings.clone(), fence),
             workers,
             databases: Mutex::default(),
             leased: Mutex::default(),

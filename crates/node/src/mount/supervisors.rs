@@ -4,15 +4,21 @@
 use super::leases::within_call;
 use super::unavailable;
 use crate::peer::rules::lacks_singletons;
-use crate::peer::{self, PeerRequest, PeerResponse, Peers, SingletonCall, Tenure};
+use crate::peer::{self, PeerRequest, PeerResponse, Peers, SingletonCall, Tenure, Watcher};
 use crate::requests::Gate;
 use crate::settings::Instance;
 use crate::storage::Storage;
 use sqlrep_core::{ReadLevel, WriteError};
-use sqlrep_pages_wire::singleton::{Action, CALL_MAX, Reply, Request, check_name};
+use sqlrep_pages_wire::singleton::{
+    Action, CALL_MAX, Incumbent, Reply, Request, Watch, check_name,
+};
 use sqlrep_pages_wire::{Failure, FailureKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use tokio::time::timeout;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The pause before a release is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const RESTART: &str = "start that program with this release's library";
 
@@ -26,6 +32,30 @@ pub(crate) struct Supervisors {
 
 fn rejected(why: impl Into<String>) -> Failure {
     Failure::new(FailureKind::Rejected, why)
+}
+
+fn reply(tenure: Tenure) -> Reply {
+    match tenure {
+        Tenure::Granted(generation) => Reply::Granted(generation),
+        Tenure::Taken(node) => Reply::Taken(node),
+        Tenure::Ended => Reply::Ended,
+        Tenure::Occupied {
+            generation,
+            node,
+            address,
+        } => Reply::Standing {
+            other: Some(Incumbent {
+                generation,
+                node,
+                address,
+            }),
+            is_due: false,
+        },
+        Tenure::Vacant { is_due } => Reply::Standing {
+            other: None,
+            is_due,
+        },
+    }
 }
 
 impl Supervisors {
@@ -65,10 +95,7 @@ impl Supervisors {
 
     pub(crate) async fn serve(&self, request: Request) -> Reply {
         match timeout(CALL_MAX, Box::pin(self.pass_on(request))).await {
-            Ok(Ok(Tenure::Granted(generation))) => Reply::Granted(generation),
-            Ok(Ok(Tenure::Taken(node))) => Reply::Taken(node),
-            Ok(Ok(Tenure::Ended)) => Reply::Ended,
-            Ok(Err(failure)) => Reply::Failed(failure),
+            Ok(result) => result.unwrap_or_else(Reply::Failed),
             Err(_) => Reply::Failed(unavailable(
                 "the node has no leader, or hasn't caught up with it",
             )),
@@ -82,18 +109,15 @@ impl Supervisors {
             holder,
             action,
         }: Request,
-    ) -> Result<Tenure, Failure> {
+    ) -> Result<Reply, Failure> {
         check_name(&name).map_err(rejected)?;
         let call = match action {
-            Action::Release => return self.call(SingletonCall::Release { holder }).await,
+            Action::Release => return self.release(holder).await.map(reply),
+            Action::Watch(watch) => return self.watch(name, holder, watch).await.map(reply),
+            Action::Locate => return self.locate().await.map(Reply::Located),
             Action::Renew(generation) => SingletonCall::Renew { generation },
             Action::Acquire(lease_ms) => {
-                if let Some(client) = self.earlier().iter().find_map(Weak::upgrade) {
-                    return Err(rejected(format!(
-                        "{client} has a libsqlrep from before release 0.1.5, which has no \
-                         singletons; first {RESTART}"
-                    )));
-                }
+                self.check_libraries()?;
                 let instance = Instance {
                     generation: self.storage.env().entropy.next(),
                     holder,
@@ -109,7 +133,59 @@ impl Supervisors {
             // Local reads must include the predecessor's last commit.
             self.catch_up().await?;
         }
-        Ok(tenure)
+        Ok(reply(tenure))
+    }
+
+    fn check_libraries(&self) -> Result<(), Failure> {
+        match self.earlier().iter().find_map(Weak::upgrade) {
+            Some(client) => Err(rejected(format!(
+                "{client} has a libsqlrep from before release 0.1.5, which has no singletons; \
+                 first {RESTART}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Outlasts a change of the leader, because a lost release costs the successor a whole lease.
+    async fn release(&self, holder: u64) -> Result<Tenure, Failure> {
+        loop {
+            match self.call(SingletonCall::Release { holder }).await {
+                Err(it) if it.kind == FailureKind::Unavailable => sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn watch(&self, name: String, holder: u64, watch: Watch) -> Result<Tenure, Failure> {
+        let received = Instant::now();
+        // Only a supervisor that could take over may stand in line.
+        if watch.age_ms.is_some() {
+            self.check_libraries()?;
+            self.catch_up().await?;
+        }
+        // The wait for an election must not make the supervisor look younger.
+        let waited = u64::try_from(received.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let call = SingletonCall::Watch {
+            watcher: Watcher {
+                name,
+                holder,
+                node: self.peers.node.name().to_string(),
+                address: watch.address,
+                age_ms: watch.age_ms.map(|age| age.saturating_add(waited)),
+            },
+            waits: watch.waits,
+            seen: watch.seen,
+            has_seen_address: watch.has_seen_address,
+        };
+        self.call(call).await
+    }
+
+    async fn locate(&self) -> Result<String, Failure> {
+        self.catch_up().await?;
+        let cluster = self.peers.member.membership().borrow().clone();
+        let own = cluster.members.get(&self.peers.node);
+        let own = own.ok_or_else(|| unavailable("the node isn't a member of its cluster"))?;
+        Ok(own.peer.raft.clone())
     }
 
     async fn catch_up(&self) -> Result<(), Failure> {
@@ -122,6 +198,10 @@ impl Supervisors {
     }
 
     async fn call(&self, call: SingletonCall) -> Result<Tenure, Failure> {
+        let unsupported = match call {
+            SingletonCall::Watch { .. } => FailureKind::Incompatible,
+            _ => FailureKind::Rejected,
+        };
         let (member, request) = (&self.peers.member, PeerRequest::Singleton(call));
         let leader = member.leader(CALL_MAX).await.map_err(unavailable)?;
         match peer::call_leader(member, leader, &request, CALL_MAX)
@@ -130,7 +210,7 @@ impl Supervisors {
         {
             PeerResponse::Singleton(Err(WriteError::Unsupported { what })) => Err(rejected(what)),
             PeerResponse::Singleton(result) => result.map_err(unavailable),
-            _ => Err(rejected(lacks_singletons(leader))),
+            _ => Err(Failure::new(unsupported, lacks_singletons(leader))),
         }
     }
 }

@@ -40,7 +40,12 @@ impl NamedMounts {
     pub fn supervise(&self, request: Request) -> BoxFuture<'_, Option<Reply>> {
         Box::pin(async move {
             let mounts = self.service.upgrade()?.extras.mounts.clone();
-            Some(mounts.supervisors.serve(request).await)
+            let mut stopping = self.stop.upgrade()?.subscribe();
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stopping| *stopping) => None,
+                reply = mounts.supervisors.serve(request) => Some(reply),
+            }
         })
     }
 

@@ -95,7 +95,9 @@ impl Authorizer {
             PeerRequest::Changes(ChangesCall::Delivered(Some(_))) => {
                 |error| PeerResponse::Changes(Err(error.to_string()))
             }
-            PeerRequest::Monitor(MonitorCall::Problems | MonitorCall::LeaderStatus) => return None,
+            PeerRequest::Monitor(
+                MonitorCall::Problems | MonitorCall::LeaderStatus | MonitorCall::Standbys,
+            ) => return None,
             // The response to `Role` contains this node's credentials. `InDatabase` is unwrapped
             // before it gets here.
             PeerRequest::Monitor(_) | PeerRequest::Role | PeerRequest::InDatabase { .. } => {

@@ -22,7 +22,7 @@ pub(crate) use messages::{
 pub(crate) use monitor_calls::{MonitorCall, MonitorResponse, Reported, RoleOffer};
 pub(crate) use peers::Peers;
 pub(crate) use rewind_calls::RewindResult;
-pub(crate) use singleton_calls::{SingletonCall, SingletonResult, Tenure};
+pub(crate) use singleton_calls::{SingletonCall, SingletonResult, Tenure, Watcher};
 pub(crate) use writer_calls::{
     Chunk, CommitHeader, CommitTerms, HoldId, Progress, WriterCall, WriterResult, commit_key,
 };

@@ -25,6 +25,7 @@ pub(crate) enum MonitorCall {
     /// Waits briefly until the receiver has applied all committed entries.
     CatchUp,
     Fingerprints,
+    Standbys,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -37,6 +38,8 @@ pub(crate) enum MonitorResponse {
     CaughtUp(bool),
     /// Hashes of the users file and of the backup key, if the node has them.
     Fingerprints([Option<u64>; 2]),
+    /// The singleton and the node of each standby, starting with the next in line.
+    Standbys(Vec<(String, String)>),
 }
 
 /// One node's part of an activity. The client's node knows the user and the SQL, and the node that
@@ -82,7 +85,11 @@ mod tests {
         let mut task = sqlrep_service::TaskStatus::default();
         task.record(sqlrep_service::TaskOutcome::Succeeded, 9);
         let (node, running) = ("n".to_owned(), true);
-        let singleton = sqlrep_service::monitor::SingletonStatus { node, running };
+        let singleton = sqlrep_service::monitor::SingletonStatus {
+            node,
+            running,
+            standbys: None,
+        };
         let status = MonitorResponse::LeaderStatus(Box::new(LeaderStatus {
             positions: [("n".to_owned(), 7)].into(),
             tasks: [("t".to_owned(), task)].into(),
@@ -114,6 +121,7 @@ mod tests {
             (MonitorCall::LeaderStatus, &[1, 13, 5]),
             (MonitorCall::CatchUp, &[1, 13, 7]),
             (MonitorCall::Fingerprints, &[1, 13, 8]),
+            (MonitorCall::Standbys, &[1, 13, 9]),
             (
                 MonitorCall::GroupedStatistics {
                     by: Grouping::Database,
@@ -126,6 +134,8 @@ mod tests {
         }
         let response = |it| encode(&PeerResponse::Monitor(it));
         assert_eq!(response(MonitorResponse::CaughtUp(true))[..], [1, 10, 5, 1]);
+        let standbys = MonitorResponse::Standbys(vec![("s".to_owned(), "n".to_owned())]);
+        assert_eq!(response(standbys)[..], [1, 10, 7, 1, 1, b's', 1, b'n']);
         assert_eq!(
             response(MonitorResponse::Fingerprints([Some(9), None]))[..],
             [1, 10, 6, 1, 9, 0]

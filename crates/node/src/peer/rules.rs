@@ -98,6 +98,12 @@ impl Peers {
             .is_empty()
     }
 
+    /// Returns whether no member is known to lack [`Capabilities::standbys`].
+    pub(crate) fn support_standbys(&self) -> bool {
+        self.members_where(|peer| peer.is_some_and(|peer| !peer.standbys))
+            .is_empty()
+    }
+
     /// Contacts the members that aren't known to accept chains. A follower doesn't otherwise learn
     /// the release of another follower, which may become the leader.
     pub(crate) async fn survey_chains(&self) {

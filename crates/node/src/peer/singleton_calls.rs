@@ -4,12 +4,39 @@
 use crate::settings::Instance;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::WriteError;
+use std::net::SocketAddr;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum SingletonCall {
-    Acquire { name: String, instance: Instance },
-    Renew { generation: u64 },
-    Release { holder: u64 },
+    Acquire {
+        name: String,
+        instance: Instance,
+    },
+    Renew {
+        generation: u64,
+    },
+    Release {
+        holder: u64,
+    },
+    /// See [`Watch`](sqlrep_pages_wire::singleton::Watch).
+    Watch {
+        watcher: Watcher,
+        waits: bool,
+        seen: Option<u64>,
+        has_seen_address: bool,
+    },
+}
+
+/// A supervisor.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Watcher {
+    /// The name of its singleton.
+    pub(crate) name: String,
+    pub(crate) holder: u64,
+    pub(crate) node: String,
+    pub(crate) address: Option<SocketAddr>,
+    /// The time since its start, if it wants to take over.
+    pub(crate) age_ms: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -18,6 +45,16 @@ pub(crate) enum Tenure {
     /// Has the name of the instance's node.
     Taken(String),
     Ended,
+    /// Responds to a watch with the instance of another supervisor.
+    Occupied {
+        generation: u64,
+        node: String,
+        address: Option<SocketAddr>,
+    },
+    /// Responds to a watch if no other supervisor has the lease.
+    Vacant {
+        is_due: bool,
+    },
 }
 
 /// Only [`WriteError::Unsupported`] makes a retry useless.
@@ -32,6 +69,24 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         let (generation, holder, name, node) = (5, 6, "a".to_owned(), "n".to_owned());
+        let address = "1.2.3.4:8".parse().ok();
+        let watch = SingletonCall::Watch {
+            watcher: Watcher {
+                name: name.clone(),
+                holder,
+                node: node.clone(),
+                address,
+                age_ms: Some(9),
+            },
+            waits: true,
+            seen: Some(generation),
+            has_seen_address: false,
+        };
+        let occupied = Tenure::Occupied {
+            generation,
+            node: String::new(),
+            address,
+        };
         let instance = Instance {
             generation,
             holder,
@@ -45,6 +100,12 @@ mod tests {
             ),
             (SingletonCall::Renew { generation }, &[18, 1, 5]),
             (SingletonCall::Release { holder }, &[18, 2, 6]),
+            (
+                watch,
+                &[
+                    18, 3, 1, b'a', 6, 1, b'n', 1, 0, 1, 2, 3, 4, 8, 1, 9, 1, 1, 5, 0,
+                ],
+            ),
         ] {
             assert_eq!(encode(&PeerRequest::Singleton(call))[1..], *expected);
         }
@@ -52,6 +113,8 @@ mod tests {
             (Tenure::Granted(5), &[13, 0, 0, 5][..]),
             (Tenure::Taken(String::new()), &[13, 0, 1, 0]),
             (Tenure::Ended, &[13, 0, 2]),
+            (occupied, &[13, 0, 3, 5, 0, 1, 0, 1, 2, 3, 4, 8]),
+            (Tenure::Vacant { is_due: true }, &[13, 0, 4, 1]),
         ] {
             assert_eq!(encode(&PeerResponse::Singleton(Ok(tenure)))[1..], *expected);
         }

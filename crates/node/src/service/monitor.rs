@@ -50,6 +50,9 @@ impl NodeService {
             }
             MonitorCall::Fingerprints => MonitorResponse::Fingerprints(self.secrets.fingerprints()),
             MonitorCall::Problems => MonitorResponse::Problems(self.own_problems()),
+            MonitorCall::Standbys => {
+                MonitorResponse::Standbys(self.extras.mounts.leases.standbys())
+            }
             MonitorCall::LeaderStatus => {
                 MonitorResponse::LeaderStatus(self.status_as_leader().into())
             }
@@ -65,7 +68,7 @@ impl NodeService {
                 .map(|(task, it)| (task.name().to_owned(), it))
                 .collect(),
             auto_backup: self.auto_backup_status(),
-            singletons: (self.extras.mounts.leases).status(&self.database.storage.settings.get()),
+            singletons: self.extras.mounts.leases.status(),
         }
     }
 
@@ -77,13 +80,16 @@ impl NodeService {
         let cluster = self.peers.member.membership().borrow().clone();
         let nodes: BTreeSet<_> =
             (cluster.members.keys().copied().chain([self.peers.node])).collect();
-        nodes.into_iter().map(move |node| async move {
-            let response = match node == self.peers.node {
-                true => Ok(Box::pin(self.serve_monitor(call)).await),
-                false => Box::pin(ask(&self.peers, node, call)).await,
-            };
-            (node.name(), response)
-        })
+        nodes
+            .into_iter()
+            .map(move |node| async move { (node.name(), self.ask_one(node, call).await) })
+    }
+
+    async fn ask_one(&self, node: NodeId, call: MonitorCall) -> Result<MonitorResponse, String> {
+        match node == self.peers.node {
+            true => Ok(Box::pin(self.serve_monitor(call)).await),
+            false => Box::pin(ask(&self.peers, node, call)).await,
+        }
     }
 
     async fn gather<T>(
@@ -212,13 +218,21 @@ impl Monitor for NodeService {
             .status()
             .leader
             .ok_or("there is no leader")?;
-        if leader == self.peers.node {
-            return Ok(self.status_as_leader());
+        let response = self.ask_one(leader, MonitorCall::LeaderStatus).await?;
+        let MonitorResponse::LeaderStatus(mut status) = response else {
+            return Err("the leader sent an unexpected response".to_owned());
+        };
+        // A leader of release 0.1.5 rejects the call, and the status then lacks the key.
+        if !status.singletons.is_empty()
+            && let Ok(MonitorResponse::Standbys(all)) =
+                self.ask_one(leader, MonitorCall::Standbys).await
+        {
+            for (name, singleton) in &mut status.singletons {
+                let own = all.iter().filter(|(it, _)| it == name);
+                singleton.standbys = Some(own.map(|(_, node)| node.clone()).collect());
+            }
         }
-        match Box::pin(ask(&self.peers, leader, MonitorCall::LeaderStatus)).await? {
-            MonitorResponse::LeaderStatus(status) => Ok(*status),
-            _ => Err("the leader sent an unexpected response".to_owned()),
-        }
+        Ok(*status)
     }
 
     fn watch(&self, source: ProblemSource) {

@@ -1,25 +1,28 @@
 //! The current cluster settings, shared by the node's components. Most can change at run time.
 
 use super::stored::StoredSettings;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+use tokio::sync::watch;
 
 /// A handle to the current cluster settings. All clones share one value.
 #[derive(Clone)]
-pub(crate) struct SharedSettings(Arc<RwLock<Arc<StoredSettings>>>);
+pub(crate) struct SharedSettings(watch::Sender<Arc<StoredSettings>>);
 
 impl SharedSettings {
     pub(crate) fn new(settings: StoredSettings) -> Self {
-        Self(Arc::new(RwLock::new(Arc::new(settings))))
+        Self(watch::Sender::new(Arc::new(settings)))
     }
 
     pub(crate) fn get(&self) -> Arc<StoredSettings> {
-        self.0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.borrow().clone()
     }
 
     pub(crate) fn set(&self, settings: StoredSettings) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
+        self.0.send_replace(Arc::new(settings));
+    }
+
+    pub(crate) async fn wait_until(&self, test: impl Fn(&StoredSettings) -> bool) {
+        // This cannot fail, because `self` owns a sender.
+        self.0.subscribe().wait_for(|it| test(it)).await.ok();
     }
 }

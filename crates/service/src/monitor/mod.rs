@@ -39,6 +39,10 @@ pub struct SingletonStatus {
     pub node: String,
     /// Whether its supervisor still has the lease.
     pub running: bool,
+    /// The nodes of its standbys, starting with the next in line. It must be `None` in a message
+    /// between nodes, whose encoding is older.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub standbys: Option<Vec<String>>,
 }
 
 /// Identifies a running statement or an open transaction in the whole cluster.

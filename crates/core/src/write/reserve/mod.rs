@@ -29,7 +29,7 @@ use crate::write::{Writes, Written};
 use crate::{Binding, EntryId, Epoch, IdempotencyKey, StateMachine, Step, StepOutcome, WriteError};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedRwLockReadGuard, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// The request bytes from which the digest of a commit's key is computed.
@@ -93,6 +93,7 @@ pub struct Reserved<M: StateMachine> {
     writes: Arc<Writes<M>>,
     writer: Arc<Writer<M>>,
     pipelined: bool,
+    guards: Vec<OwnedRwLockReadGuard<()>>,
 }
 
 /// Outcome of a COMMIT.
@@ -184,6 +185,7 @@ impl<M: StateMachine> Writes<M> {
             writes: self.clone(),
             writer: writer.clone(),
             pipelined,
+            guards: Vec::new(),
         };
         let confirmation = reserved.confirm_leadership(options.trusts_lease);
         timeout_at(deadline, confirmation).await.map_err(|_| {
@@ -368,6 +370,9 @@ impl<M: StateMachine> Reserved<M> {
     /// It stops at the first one that is rejected. Returns the entry, and the number of
     /// transactions that it has.
     ///
+    /// `guards` are kept until the entry has its place in the log or never will, even if the caller
+    /// stops waiting.
+    ///
     /// # Errors
     ///
     /// Returns the error of the first transaction. If its outcome is unknown, so are all others.
@@ -380,8 +385,10 @@ impl<M: StateMachine> Reserved<M> {
                 IdempotencyKey,
             ),
         >,
+        guards: Vec<OwnedRwLockReadGuard<()>>,
         wait_max: Duration,
     ) -> Result<(EntryId, usize), WriteError> {
+        self.guards = guards;
         let mut chain = chain.into_iter();
         let (job, key) = chain.next().ok_or(WriteError::NotDone)?;
         let (mut followers, mut outcomes) = (Vec::<Follower<M>>::new(), Vec::new());
@@ -433,6 +440,7 @@ impl<M: StateMachine> Reserved<M> {
             job,
             key,
             followers,
+            guards: std::mem::take(&mut self.guards),
             to,
         };
         // If the proposer no longer accepts calls, report why the reservation ended.

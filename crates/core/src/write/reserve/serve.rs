@@ -150,6 +150,8 @@ impl<M: StateMachine> Proposer<M> {
                 job,
                 key,
                 followers,
+                // They must outlive `propose_group` (safety rule 50: singletons).
+                guards: _guards,
                 to,
             } = self.next_commit(group, reservation).await?;
             let (client, outcome) = oneshot::channel();
