@@ -13,8 +13,9 @@ RUN target="$(uname -m)-unknown-linux-musl" && cargo xtask dist --target "$targe
 FROM scratch
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build /usr/local/bin/sqlrep /sqlrep
-# A new volume gets the owner of this directory.
+# A new volume gets the owner of its directory. /mounts is for one that an application shares.
 COPY --from=build --chown=1000:1000 /empty /data
+COPY --from=build --chown=1000:1000 /empty /mounts
 USER 1000:1000
 EXPOSE 4001 4002
 VOLUME /data

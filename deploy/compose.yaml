@@ -4,7 +4,7 @@
 x-node: &node
   image: sqlrep:local
   pull_policy: never
-  restart: on-failure
+  restart: unless-stopped
   stop_grace_period: 60s
   read_only: true
   cap_drop: [ALL]

@@ -97,7 +97,7 @@ spec:
           # work, so the threshold is practically unlimited.
           startupProbe:
             httpGet: {path: /health, port: http}
-            periodSeconds: 5
+            periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 1000000
           # /health also succeeds during a restore, while the node catches up, and without a quorum.

@@ -9,6 +9,24 @@ replicas: 3
 # `page` or `statement`. It can't be changed after the installation.
 mode: page
 
+# An application that runs in the nodes' pods. See docs/applications/kubernetes.md.
+app: {}
+  # image: example/notes:2
+  # # The image's ENTRYPOINT, followed by its CMD.
+  # command: [notes, serve]
+  # # The files that the application opens. Each directory is replaced with an empty one.
+  # databases: [/data/notes.db]
+  # # The Service NAME-app has this port. The application must listen on all addresses.
+  # port: 8080
+  # # false runs an instance in every pod.
+  # singleton: true
+  # # true uses FUSE instead of the library, in a privileged container that runs as root.
+  # fuse: false
+  # # false runs only the nodes, for example while you load a database.
+  # enabled: true
+  # # These have Kubernetes' syntax: env, envFrom, imagePullPolicy, lifecycle, livenessProbe,
+  # # readinessProbe, resources, securityContext, startupProbe, volumeMounts, volumes, workingDir.
+
 # Each node's volume. These values can't be changed after the installation.
 storage:
   size: 10Gi
@@ -59,8 +77,21 @@ extraArgs: []
 extraEnv: {}
 
 # Kubernetes restarts ready pods even while another one is down, which can cost the quorum. An
-# upgrade therefore fails unless all pods are ready. Set this for an upgrade that repairs them.
+# upgrade therefore fails while a node other than the last is down. Set this to upgrade anyway.
 upgradeWhileUnready: false
+
+# Also applies to the application. Set a key to null to remove it, as for the three IDs on OpenShift.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# Overrides for the node's container, which has a read-only root and no capabilities.
+securityContext: {}
+# Lets only the release's own pods reach the Raft port. The HTTP and application ports stay open.
+networkPolicy: false
 
 # `required` runs each node on a different machine. `preferred` lets nodes share a machine.
 antiAffinity: required

@@ -14,28 +14,15 @@
 {{- replace "$" "$$" . | quote -}}
 {{- end -}}
 
-{{/* Rejects combinations of values that can't work. */}}
-{{- define "sqlrep.validate" -}}
-{{- if and .Release.IsUpgrade (not .Values.upgradeWhileUnready) -}}
-  {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "sqlrep.name" .) -}}
-  {{- $ready := dig "status" "readyReplicas" 0 $set | int -}}
-  {{- if and $ready (lt $ready (min (dig "spec" "replicas" 0 $set) .Values.replicas | int)) -}}
-    {{- fail "a pod isn't ready, so an upgrade could lose the quorum; see upgradeWhileUnready" -}}
-  {{- end -}}
+{{/* The first map with the keys of the second. Unlike `merge`, this replaces whole values. */}}
+{{- define "sqlrep.override" -}}
+{{- $result := first . | deepCopy -}}
+{{- range $key, $value := last . -}}
+  {{- $_ := set $result $key $value -}}
 {{- end -}}
-{{- with .Values.secrets -}}
-  {{- if and .nodeSecret .nodeTls -}}
-    {{- fail "set only one of secrets.nodeSecret and secrets.nodeTls" -}}
-  {{- end -}}
-  {{- if and .users (not (or .nodeSecret .nodeTls)) -}}
-    {{- fail "secrets.users requires secrets.nodeSecret or secrets.nodeTls" -}}
-  {{- end -}}
+{{- toJson $result -}}
 {{- end -}}
-{{- range compact (list .Values.backup.url .Values.backup.restoreFrom) -}}
-  {{- $isDirectory := or (hasPrefix "file:" .) (not (contains "://" .)) -}}
-  {{- $isShared := and $.Values.backup.claimName (regexMatch "^(file://)?/backup(/|$)" .) -}}
-  {{- if and $isDirectory (not $isShared) -}}
-    {{- fail "a backup must be a URL of a store, or a path in /backup with backup.claimName" -}}
-  {{- end -}}
-{{- end -}}
+
+{{- define "sqlrep.unprivileged" -}}
+{allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
 {{- end -}}

@@ -1,11 +1,8 @@
 {{- include "sqlrep.validate" . -}}
 {{- $name := include "sqlrep.name" . -}}
 {{- $labels := include "sqlrep.labels" . -}}
-{{- $nodes := printf "%s-nodes.%s.svc" $name .Release.Namespace -}}
 {{- $secrets := .Values.secrets -}}
-{{- $scheme := empty $secrets.httpTls | ternary "HTTP" "HTTPS" -}}
-{{- $memory := dict "memory" (printf "%dMi" (add .Values.memoryMiB .Values.memoryOverheadMiB)) -}}
-{{- $resources := dict "requests" $memory "limits" (deepCopy $memory) -}}
+{{- $app := include "sqlrep.app" . | fromJson -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -15,6 +12,7 @@ spec:
   serviceName: "{{ $name }}-nodes"
   replicas: {{ int .Values.replicas }}
   # Start the pods in parallel, because a new cluster forms only when all of them are running.
+  # With this policy, a rollback also replaces a pod that never became ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{ $labels }}
@@ -25,8 +23,8 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      # The last node to stop may need 45 s to complete the backup.
-      terminationGracePeriodSeconds: 90
+      # The last node to stop may need 45 s to complete the backup. An application stops before it.
+      terminationGracePeriodSeconds: {{ ternary 120 90 $app.enabled }}
       automountServiceAccountToken: false
       # The service's variables could start with SQLREP_, like the node's settings.
       enableServiceLinks: false
@@ -40,12 +38,17 @@ spec:
         {{- end }}
       {{- end }}
       securityContext:
+        {{- with .Values.podSecurityContext }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        {{- /* `helm upgrade --reuse-values` has only the defaults of the installed chart. */}}
         runAsNonRoot: true
         runAsUser: 1000
         runAsGroup: 1000
         fsGroup: 1000
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+        {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -68,102 +71,23 @@ spec:
                 labelSelector:
                   matchLabels: {{ $labels }}
             {{- end }}
-      containers:
-        - name: sqlrep
-          image: {{ quote .Values.image }}
-          imagePullPolicy: {{ .Values.imagePullPolicy }}
-          {{- with $secrets.backup }}
-          envFrom:
-            - secretRef: {name: {{ quote . }}}
-          {{- end }}
-          env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            {{- with .Values.backup.url }}
-            - name: SQLREP_BACKUP
-              value: {{ include "sqlrep.literal" . }}
-            {{- end }}
-            {{- with .Values.backup.restoreFrom }}
-            - name: SQLREP_RESTORE_FROM
-              value: {{ include "sqlrep.literal" . }}
-            {{- end }}
-            {{- range $variable, $value := .Values.extraEnv }}
-            - name: {{ quote $variable }}
-              value: {{ include "sqlrep.literal" $value }}
-            {{- end }}
-          args:
-            - node
-            - --mode={{ .Values.mode }}
-            - --node-id=$(POD_NAME)
-            - --data-dir=/data/node
-            - --http-addr=0.0.0.0:4001
-            - --http-adv-addr=$(POD_NAME).{{ $nodes }}:4001
-            - --raft-addr=0.0.0.0:4002
-            - --raft-adv-addr=$(POD_NAME).{{ $nodes }}:4002
-            - --join={{ $nodes }}:4002
-            - --bootstrap-expect={{ int .Values.replicas }}
-            - --memory={{ int .Values.memoryMiB }}MiB
-            {{- if $secrets.httpTls }}
-            - --http-cert=/etc/sqlrep/http-tls/tls.crt
-            - --http-key=/etc/sqlrep/http-tls/tls.key
-            {{- end }}
-            {{- if $secrets.nodeSecret }}
-            - --node-secret=/etc/sqlrep/node-secret/secret
-            {{- end }}
-            {{- if $secrets.nodeTls }}
-            - --node-cert=/etc/sqlrep/node-tls/tls.crt
-            - --node-key=/etc/sqlrep/node-tls/tls.key
-            - --node-ca-cert=/etc/sqlrep/node-tls/ca.crt
-            - --node-verify-server-name={{ $nodes }}
-            {{- end }}
-            {{- if $secrets.users }}
-            - --auth=/etc/sqlrep/users/users.json
-            {{- end }}
-            {{- if $secrets.backupKey }}
-            - --backup-key=/etc/sqlrep/backup-key/backup-key
-            {{- end }}
-            {{- range .Values.extraArgs }}
-            - {{ include "sqlrep.literal" . }}
-            {{- end }}
-          resources: {{- merge $resources (default dict .Values.resources) | toYaml | nindent 12 }}
-          ports:
-            - {name: http, containerPort: 4001}
-            - {name: raft, containerPort: 4002}
-          # A node serves no HTTP until it has opened its data. A restart would only repeat that
-          # work, so the threshold is practically unlimited.
-          startupProbe:
-            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 5
-            timeoutSeconds: 5
-            failureThreshold: 1000000
-          # /health needs no permission, and also succeeds during a restore and without a quorum.
-          livenessProbe:
-            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 2
-            timeoutSeconds: 2
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          # Secrets are mounted as whole directories, because Kubernetes doesn't update a subPath.
+      {{- if $app.enabled }}
+      initContainers:
+        - name: copy-binary
+          {{- include "sqlrep.container" . | nindent 10 }}
+          args: [copy-binary, /opt/sqlrep/]
           volumeMounts:
-            - {name: data, mountPath: /data}
-            {{- range $key, $secret := $secrets }}
-            {{- if $secret }}
-            - name: secret-{{ kebabcase $key }}
-              mountPath: /etc/sqlrep/{{ kebabcase $key }}
-              readOnly: true
-            {{- end }}
-            {{- end }}
-            {{- if .Values.backup.claimName }}
-            - {name: backup, mountPath: /backup}
-            {{- end }}
-      {{- if or .Values.backup.claimName (compact (values $secrets)) }}
+            - {name: sqlrep-binary, mountPath: /opt/sqlrep}
+        # A sidecar starts before the application, stops after it, and runs even if it can't start.
+        - restartPolicy: Always
+          {{- include "sqlrep.node" . | nindent 10 }}
+      containers:
+        - {{ include "sqlrep.app.container" . | indent 10 | trim }}
+      {{- else }}
+      containers:
+        - {{ include "sqlrep.node" . | indent 10 | trim }}
+      {{- end }}
+      {{- if or $app.enabled .Values.backup.claimName (compact (values $secrets)) }}
       volumes:
         {{- range $key, $secret := $secrets }}
         {{- if $secret }}
@@ -175,6 +99,14 @@ spec:
         {{- with .Values.backup.claimName }}
         - name: backup
           persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
+        {{- if $app.enabled }}
+        {{- range $app.emptyDirs }}
+        - {name: {{ . }}, emptyDir: {}}
+        {{- end }}
+        {{- range $app.volumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- end }}
       {{- end }}
   volumeClaimTemplates:

@@ -1,0 +1,101 @@
+{{/* Rejects combinations of values that can't work. */}}
+{{- define "sqlrep.validate" -}}
+{{- if and .Release.IsUpgrade (not .Values.upgradeWhileUnready) -}}
+  {{- include "sqlrep.validate.quorum" . -}}
+{{- end -}}
+{{- if .Values.app -}}
+  {{- include "sqlrep.validate.app" . -}}
+{{- end -}}
+{{- with .Values.secrets -}}
+  {{- if and .nodeSecret .nodeTls -}}
+    {{- fail "set only one of secrets.nodeSecret and secrets.nodeTls" -}}
+  {{- end -}}
+  {{- if and .users (not (or .nodeSecret .nodeTls)) -}}
+    {{- fail "secrets.users requires secrets.nodeSecret or secrets.nodeTls" -}}
+  {{- end -}}
+{{- end -}}
+{{- range compact (list .Values.backup.url .Values.backup.restoreFrom) -}}
+  {{- $isDirectory := or (hasPrefix "file:" .) (not (contains "://" .)) -}}
+  {{- $isShared := and $.Values.backup.claimName (regexMatch "^(file://)?/backup(/|$)" .) -}}
+  {{- if and $isDirectory (not $isShared) -}}
+    {{- fail "a backup must be a URL of a store, or a path in /backup with backup.claimName" -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Rejects an upgrade that would stop one node while another is down. The application's state doesn't
+count. Nor does the last pod, which Kubernetes replaces first, and at which a failed rollout stops.
+*/}}
+{{- define "sqlrep.validate.quorum" -}}
+{{- $name := include "sqlrep.name" . -}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $kept := min (dig "spec" "replicas" 0 $set) .Values.replicas | int -}}
+{{- $isServing := false -}}
+{{- $down := list -}}
+{{- range $number := until $kept -}}
+  {{- $podName := printf "%s-%d" $name $number -}}
+  {{- $pod := lookup "v1" "Pod" $.Release.Namespace $podName -}}
+  {{- $states := dict -}}
+  {{- range list "containerStatuses" "initContainerStatuses" -}}
+    {{- range dig "status" . list $pod -}}
+      {{- $_ := set $states .name .ready -}}
+    {{- end -}}
+  {{- end -}}
+  {{- range dig "status" "conditions" list $pod -}}
+    {{- $_ := set $states .type (eq .status "True") -}}
+  {{- end -}}
+  {{- /* The containers of an unreachable machine keep their last status. */ -}}
+  {{- $isLost := and $states.ContainersReady (not $states.Ready) -}}
+  {{- if and $states.sqlrep (not $isLost) (not (dig "metadata" "deletionTimestamp" "" $pod)) -}}
+    {{- $isServing = true -}}
+  {{- else if lt (add1 $number) $kept -}}
+    {{- $down = append $down $podName -}}
+  {{- end -}}
+{{- end -}}
+{{- if and $isServing $down -}}
+  {{- $why := "isn't ready, so an upgrade could lose the quorum; see upgradeWhileUnready" -}}
+  {{- fail (cat "the node" (first $down) $why) -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "sqlrep.validate.app" -}}
+{{- $app := include "sqlrep.app" . | fromJson -}}
+{{- range list "image" "command" "databases" -}}
+  {{- if not (get $app .) -}}
+    {{- fail (printf "app.%s is required" .) -}}
+  {{- end -}}
+{{- end -}}
+{{- if semverCompare "<1.29.0-0" .Capabilities.KubeVersion.Version -}}
+  {{- fail "app requires Kubernetes 1.29 or later, for sidecar containers" -}}
+{{- end -}}
+{{- if ne .Values.mode "page" -}}
+  {{- fail "app requires mode=page" -}}
+{{- end -}}
+{{- if has (int $app.port) (list 4001 4002 4080) -}}
+  {{- fail "sqlrep uses the ports 4001, 4002 and 4080; give the application another app.port" -}}
+{{- end -}}
+{{- if ne (len $app.names) (len (uniq $app.names)) -}}
+  {{- fail "the files in app.databases need different names, which identify their databases" -}}
+{{- end -}}
+{{- $map := lookup "v1" "ConfigMap" .Release.Namespace (print (include "sqlrep.name" .) "-nodes") -}}
+{{- $former := dig "data" "files" "" $map | splitList " " -}}
+{{- if or (has (first $former) (rest $app.names)) (has (first $app.names) (rest $former)) -}}
+  {{- fail (cat (first $former) "is the default database, and must stay first in app.databases") -}}
+{{- end -}}
+{{- $volumes := list -}}
+{{- range $app.volumes -}}
+  {{- if regexMatch "^(data$|backup$|secret-|sqlrep-)" .name -}}
+    {{- fail (cat "the chart reserves the name" .name "in app.volumes; choose another") -}}
+  {{- end -}}
+  {{- $volumes = append $volumes .name -}}
+{{- end -}}
+{{- range $app.volumeMounts -}}
+  {{- if not (has .name $volumes) -}}
+    {{- fail (cat "app.volumeMounts names" .name "which isn't in app.volumes") -}}
+  {{- end -}}
+  {{- if hasKey $app.emptyDirs (clean .mountPath) -}}
+    {{- fail (cat "the chart mounts" .mountPath "itself; use a subdirectory in app.volumeMounts") -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
