@@ -75,7 +75,7 @@ jobs:
           - clients console litestream apps dqlite drivers replicas django
           - packages
           - migrations
-          - pods
+          - containers
           - cross-static
           - cross-arm
           - cross-check
@@ -84,9 +84,10 @@ jobs:
           - valgrind sim differential
           - install embedding install-git
     container:
-      image: rust:1.95.0-trixie
-      # `e2e`, `packages` and `migrations` use FUSE, and `pods` creates network namespaces.
-      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations' || matrix.suites == 'pods') && '--privileged' || '' }}
+      # `containers` runs on the host, which has Docker, kind, kubectl and helm.
+      image: ${{ matrix.suites != 'containers' && 'rust:1.95.0-trixie' || '' }}
+      # `e2e`, `packages` and `migrations` use FUSE.
+      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations') && '--privileged' || '' }}
     env:
       CARGO_INCREMENTAL: "0"
     steps:

@@ -32,7 +32,6 @@ mod migrations;
 mod modules;
 mod peers;
 mod planted;
-mod pods;
 mod portability;
 mod relay;
 mod replicas;
@@ -99,7 +98,6 @@ Tests:
                           run, emulate or type-check the targets of docs/install.md; the options
                           replace the builds for the target and for an emulated node's peers
   musl-headers            compile sqlite-vec with musl's headers
-  pods [--program BINARY] test the Kubernetes manifest in network namespaces
   upgrade [BINARY...]     test rolling upgrades from earlier releases, oldest first
   planted [WORD]          verify that the tests catch planted bugs
   valgrind                check cached statements for memory errors
@@ -154,8 +152,6 @@ fn run(words: &[&str]) -> ExitCode {
         ),
         ["tuned"] => tuned::run(&Tree::read()),
         ["valgrind"] => valgrind::run(&Tree::read()),
-        ["pods"] => pods::run(&Tree::read(), None),
-        ["pods", "--program", program] => pods::run(&Tree::read(), Some(program)),
         ["embedding"] => install::readmes::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
         ["install", "--git"] => install::run_git(&Tree::read()),

@@ -262,18 +262,17 @@ const SUITES: &[Suite] = &[
                 "xtask/src/migrations",
             ],
         ]),
-    Suite::new("pods", "cargo xtask pods")
+    Suite::new("containers", "tests/containers/with-kind")
         .requires(
-            "root and Rust's musl target",
-            r#"[ "$(id -u)" = 0 ] &&
-           [ -d "$(rustc --print target-libdir --target "$(uname -m)-unknown-linux-musl")" ]"#,
+            "Docker with Compose, kind, kubectl and helm",
+            "docker compose version && kind version && kubectl version --client && helm version",
         )
         .watches(&[&[
             "crates/cli/src/node/",
+            "crates/cli/src/supervisor/",
             "crates/core/src/cluster/",
-            "deploy/kubernetes.yaml",
-            "xtask/src/pods",
-            "xtask/src/toolchain",
+            "deploy/",
+            "tests/containers/",
         ]]),
     Suite::new(
         "cross-static",
