@@ -149,6 +149,13 @@ pub trait Transport: Send + Sync {
         Vec::new()
     }
 
+    /// Returns the IP address of the latest link that was accepted from `node`, if there has been
+    /// one since the previous call.
+    #[doc(hidden)]
+    fn take_origin(&self, _node: NodeId) -> Option<std::net::IpAddr> {
+        None
+    }
+
     /// Returns false if `node` has announced a release that doesn't support read leases.
     #[doc(hidden)]
     fn supports_leases(&self, _node: NodeId) -> bool {

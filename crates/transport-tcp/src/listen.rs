@@ -100,6 +100,7 @@ async fn accept_handshake(
         called => called?,
     };
     shared.record_release(&call.caller);
+    shared.state().record_origin(call.caller.node, from);
     warn_if_engines_differ(&us, &call.caller, call.lane);
     let permit = permit.expect("an accepted connection has a link permit");
     let tied = shared.register_link((reading, writing), from.to_string(), call.lane, permit);

@@ -11,7 +11,7 @@ use crate::{Capabilities, Options, resolve, validate};
 use sqlrep_core::{DirectoryId, Lane, Link, NodeId, Peer, TransportError};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -22,6 +22,9 @@ pub(crate) type Arrival = (NodeId, Lane, Link);
 /// Maximum number of peers whose release version is recorded while this node has no cluster. Any of
 /// them may be a founding member.
 const FOUNDERS_MAX: usize = 64;
+
+/// Number of recorded origins at which those of non-members are dropped.
+const ORIGINS_MAX: usize = 1024;
 
 /// See [`TcpTransport::set_release_check`](crate::TcpTransport::set_release_check).
 pub(crate) type ReleaseCheck = Box<dyn Fn(&str) -> Result<(), String> + Send>;
@@ -36,6 +39,8 @@ pub(crate) struct TransportState {
     pub(crate) releases: BTreeMap<NodeId, (String, Capabilities)>,
     pub(crate) release_check: Option<ReleaseCheck>,
     pub(crate) callers: Callers,
+    /// The IP address of the latest link from each node, which may be about to become a member.
+    pub(crate) origins: BTreeMap<NodeId, IpAddr>,
     /// See [`TcpTransport::other_mode`](crate::TcpTransport::other_mode).
     pub(crate) other_mode: Option<String>,
     open_links: Vec<Weak<LinkState>>,
@@ -43,6 +48,14 @@ pub(crate) struct TransportState {
 }
 
 impl TransportState {
+    /// Records the origin of a link that has passed the handshake.
+    pub(crate) fn record_origin(&mut self, node: NodeId, from: SocketAddr) {
+        if self.origins.len() >= ORIGINS_MAX {
+            self.origins.retain(|id, _| self.members.contains_key(id));
+        }
+        self.origins.insert(node, from.ip().to_canonical());
+    }
+
     fn check_release(&self, us: &NodeInfo, other: &NodeInfo) -> Result<(), String> {
         let Some(check) = self.release_check.as_ref().filter(|_| us.cluster.0 != 0) else {
             return Ok(());
@@ -91,6 +104,7 @@ impl Shared {
                 releases: BTreeMap::new(),
                 release_check,
                 callers: Callers::default(),
+                origins: BTreeMap::new(),
                 other_mode: None,
                 open_links: Vec::new(),
                 closed: false,

@@ -11,7 +11,7 @@ use sqlrep_core::{
     ClusterId, DirectoryId, Lane, Link, MemberCall, NodeId, Peer, Transport, TransportError,
 };
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -215,6 +215,10 @@ impl Transport for TcpTransport {
 
     fn member_calls(&self) -> Vec<MemberCall> {
         self.shared.state().callers.calls()
+    }
+
+    fn take_origin(&self, node: NodeId) -> Option<IpAddr> {
+        self.shared.state().origins.remove(&node)
     }
 
     fn supports_leases(&self, node: NodeId) -> bool {

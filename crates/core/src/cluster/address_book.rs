@@ -7,9 +7,11 @@
 //! to update it (`join`).
 //!
 //! Invariant: an address is recorded only if the member itself responded there, with the expected
-//! node id, data directory and cluster.
+//! node id, data directory and cluster. A host name must also stand for that member alone. The name
+//! of all nodes can resolve to a single one for a while, so a probe doesn't show that.
 
 use crate::cluster::bootstrap::ProbeResult;
+use crate::cluster::has_host_name;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
 use crate::peers::NodeInfo;
 use crate::raft::Addresses;
@@ -109,7 +111,11 @@ impl AddressBook {
         for (id, known) in members {
             let is_it = |probe: &&ProbeResult| {
                 let info = probe.info.as_ref();
-                info.is_ok_and(|info| is_member(info, *id, known, cluster))
+                info.is_ok_and(|info| {
+                    is_member(info, *id, known, cluster)
+                        && (probe.address == known.raft
+                            || self.is_exclusive(&probe.address, info, members.len()))
+                })
             };
             let addresses_found = probes.iter().filter(is_it).map(|probe| &probe.address);
             let addresses_found: Vec<&String> = addresses_found.collect();
@@ -128,6 +134,15 @@ impl AddressBook {
         self.schedule_reported_addresses(members, probes);
     }
 
+    /// Returns whether `address`, where the node of `info` responded, can't lead to other members.
+    /// A join list with an entry for each of the `others` names them individually.
+    fn is_exclusive(&self, address: &str, info: &NodeInfo, others: usize) -> bool {
+        let book = self.lock();
+        let is_listed =
+            book.join.len() >= others.max(2) && book.join.iter().any(|it| it == address);
+        !has_host_name(address) || info.owns_address(address) || is_listed
+    }
+
     /// Schedules probes of the member addresses that the responding nodes reported, except for
     /// addresses that were just probed.
     fn schedule_reported_addresses(
@@ -136,18 +151,25 @@ impl AddressBook {
         probes: &[ProbeResult],
     ) {
         let infos = probes.iter().filter_map(|probe| probe.info.as_ref().ok());
-        for (id, peer) in infos.flat_map(|info| &info.members) {
+        let advertised = infos
+            .clone()
+            .filter_map(|info| Some((&info.node, &info.config.as_ref()?.peer)));
+        for (id, peer) in infos.flat_map(|info| &info.members).chain(advertised) {
             let ours = members.get(id);
             let ours = ours.is_some_and(|known| known.directory == peer.directory);
-            if ours && probes.iter().all(|probe| probe.address != peer.raft) {
-                self.schedule_probe(&mut self.lock(), &peer.raft);
+            let mut book = self.lock();
+            // The results for a join address may be listed under its IP addresses.
+            let was_probed = book.join.contains(&peer.raft)
+                || probes.iter().any(|probe| probe.address == peer.raft);
+            if ours && !was_probed {
+                self.schedule_probe(&mut book, &peer.raft);
             }
         }
     }
 }
 
 /// Returns whether `info` comes from the member `node` itself (see the module's invariant).
-fn is_member(info: &NodeInfo, node: NodeId, known: &Peer, cluster: ClusterId) -> bool {
+pub(super) fn is_member(info: &NodeInfo, node: NodeId, known: &Peer, cluster: ClusterId) -> bool {
     let named = info.cluster.0 != 0 && cluster.0 != 0;
     let itself = known.directory != DirectoryId(0) && info.directory == known.directory;
     info.node == node && itself && (!named || info.cluster == cluster)
@@ -186,7 +208,7 @@ mod tests {
                 cluster: ClusterId(cluster),
                 settings: bytes::Bytes::new(),
                 leader: None,
-                members: BTreeMap::new(),
+                members: BTreeMap::from([(node(id), peer(id, address))]),
                 members_at: None,
                 config: None,
             }),
@@ -253,6 +275,20 @@ mod tests {
             &[silent("c"), at("b", 2, 20, 7)],
         );
         assert_eq!(addresses.of(node(2), &peer(2, "b")).raft, "b");
+    }
+
+    #[test]
+    fn alias_is_recorded_only_if_the_join_list_names_each_member() {
+        let probes = [ProbeResult {
+            address: "alias".to_owned(),
+            ..at("b", 2, 20, 7)
+        }];
+        for (join, expected) in [("alias", "b"), ("x,y", "b"), ("x,alias", "alias")] {
+            let (book, addresses) = books();
+            book.begin("own", &Vec::from_iter(join.split(',').map(str::to_owned)));
+            book.record_probes(&addresses, OURS, &members(), &probes);
+            assert_eq!(addresses.of(node(2), &peer(2, "b")).raft, expected);
+        }
     }
 
     #[test]

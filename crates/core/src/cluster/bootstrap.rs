@@ -258,9 +258,12 @@ fn decide_bootstrap(
         }
         return wait(format!("no cluster to join: {}", describe_probes(probes)));
     };
+    // A node that doesn't respond, or that a host name doesn't list yet, may be in a cluster.
+    let cluster_may_exist = named < expect as usize || probes.iter().any(|it| it.info.is_err());
     for (address, other) in found {
         if let Some(theirs) = &other.config {
-            check_same_config(config, expect, address, theirs)?;
+            check_same_number(expect, address, theirs, cluster_may_exist)?;
+            check_same_config(config, address, theirs)?;
         }
     }
     check_distinct(found)?;
@@ -312,23 +315,31 @@ fn decide_bootstrap(
     Err(Decision::Form(members))
 }
 
-/// Checks that two founding members have the same configuration.
-fn check_same_config(
-    own: &BootstrapConfig,
+/// Checks that two founding members expect the same number of nodes. The numbers are irrelevant to
+/// nodes that end up joining a cluster, so a difference is fatal only if there is none.
+fn check_same_number(
     expect: u32,
     address: &str,
     theirs: &BootstrapConfig,
+    cluster_may_exist: bool,
 ) -> Step {
-    if theirs.expect != Some(expect) {
-        let text = match theirs.expect {
-            Some(other) => format!("expects {other} nodes"),
-            None => "only joins an existing cluster".to_owned(),
-        };
-        return reject(format!(
-            "this node expects {expect} nodes, but the node at {address} {text}: start all nodes \
-             with the same expected number"
-        ));
+    let text = match theirs.expect {
+        Some(other) if other == expect => return Ok(()),
+        Some(other) => format!("expects {other} nodes"),
+        None => "only joins an existing cluster".to_owned(),
+    };
+    let what = format!(
+        "this node expects {expect} nodes, but the node at {address} {text}: to form a new \
+         cluster, start all nodes with the same expected number"
+    );
+    match cluster_may_exist {
+        true => Err(Decision::Wait(format!("no cluster to join yet; {what}"))),
+        false => reject(what),
     }
+}
+
+/// Checks that two founding members have the same mode and settings.
+fn check_same_config(own: &BootstrapConfig, address: &str, theirs: &BootstrapConfig) -> Step {
     if theirs.mode != own.mode {
         return mode_mismatch(&own.mode, address, &theirs.mode);
     }

@@ -9,6 +9,7 @@
 //! | `settings` | changing cluster settings at run time |
 //! | `leader_search`, `diagnostics` | probing and logging while there is no leader |
 //! | `address_book` | members' current addresses, which may differ from the membership |
+//! | `stale_names` | reaching a member whose host name doesn't lead to it yet |
 //! | `failure_detector` | logging and removing unresponsive members |
 //! | `stall` | warning about a leader that commits nothing |
 //! | `force_new_cluster` | recovery from quorum loss |
@@ -36,6 +37,7 @@ mod priority;
 mod probe;
 mod rejoin;
 mod settings;
+mod stale_names;
 mod stall;
 mod transfer;
 
@@ -120,6 +122,8 @@ impl<M: StateMachine> Membership<M> {
             );
         });
         tasks.spawn(membership.clone().run_leader_search());
+        tasks.spawn(membership.clone().follow_origins());
+        tasks.spawn(membership.clone().return_to_names());
         tasks.spawn(events::log_changes(raft.clone()));
         membership
     }

@@ -125,8 +125,9 @@ async fn probe_host(
     let one = responding.into_iter().next();
     let one = one.unwrap_or_else(|| probes.swap_remove(0));
     // At most one node responded, possibly at several addresses. Report the result under the host
-    // name, unless the name has no port and so cannot be dialed.
-    match address.contains(':') {
+    // name, unless the name may also lead to other nodes, or has no port and so cannot be dialed.
+    let may_be_shared = (one.info.as_ref()).is_ok_and(|info| !info.owns_address(&address));
+    match address.contains(':') && !may_be_shared {
         true => vec![ProbeResult { address, ..one }],
         false => vec![one],
     }

@@ -158,6 +158,13 @@ impl<M: StateMachine> Membership<M> {
         });
     }
 
+    /// Returns whether this node is the leader and has no recent response from `node`.
+    pub(super) fn is_silent_follower(&self, node: NodeId) -> bool {
+        let is_old = |age| age >= self.raft.election_timeout_max();
+        self.raft.leader_term().is_some()
+            && self.raft.follower(node).acknowledged.is_none_or(is_old)
+    }
+
     /// While this node is the leader, sends its address to the members that don't respond, in case
     /// they have lost their data. Runs until the member stops.
     pub(super) async fn introduce_to_silent_members(&self) {
@@ -170,9 +177,8 @@ impl<M: StateMachine> Membership<M> {
             }
             let mut members = self.raft.members().peers;
             let own = members.remove(&self.state.node);
-            let is_recent = |age| age < self.raft.election_timeout_max();
-            let responds = |node| self.raft.follower(node).acknowledged.is_some_and(is_recent);
-            let silent: BTreeSet<_> = members.into_keys().filter(|id| !responds(*id)).collect();
+            members.retain(|node, _| self.is_silent_follower(*node));
+            let silent: BTreeSet<_> = members.into_keys().collect();
             // Probe only members that were also unresponsive at the previous check. Others may have
             // just joined, or just learned of this leader.
             let lasting = silent.intersection(&silent_before);

@@ -50,6 +50,13 @@ pub(crate) struct NodeInfo {
 }
 
 impl NodeInfo {
+    /// Returns whether the node advertises `address`, or is registered there.
+    pub(crate) fn owns_address(&self, address: &str) -> bool {
+        let advertised = self.config.iter().map(|config| &config.peer);
+        let mut own = advertised.chain(self.members.get(&self.node));
+        own.any(|peer| peer.raft == address)
+    }
+
     /// Returns whether the node is part of a cluster.
     pub(crate) fn is_in_cluster(&self) -> bool {
         !self.empty || !self.members.is_empty()

@@ -130,8 +130,10 @@ async fn mismatched_configurations_are_rejected_with_a_reason() {
     let mut cluster = Cluster::empty();
     let first = cluster.enter(plan(1, &[1, 2, 3], Some(3))).await;
     let second = cluster.enter(plan(2, &[1, 2], Some(2))).await;
-    assert_rejected(first, "expects 2 nodes").await;
     assert_rejected(second, "expects 3 nodes").await;
+    // The first node waits, because node 3 may belong to a cluster.
+    let error = first.await.unwrap().unwrap_err();
+    assert!(matches!(error, MemberError::Timeout { .. }), "{error}");
 
     let mut cluster = Cluster::empty();
     let first = cluster.enter(plan(1, &[1, 2], Some(2))).await;

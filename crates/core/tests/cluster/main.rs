@@ -11,6 +11,7 @@ mod failover;
 mod faulty_log;
 mod forward;
 mod genesis;
+mod host_names;
 mod idle;
 mod incremental_snapshots;
 mod keys;

@@ -44,6 +44,17 @@ async fn each_lane_carries_frames_up_to_its_limit_in_order() {
 }
 
 #[tokio::test]
+async fn origin_is_reported_once_and_only_for_an_accepted_link() {
+    let (a, b) = (start(1).await, start(2).await);
+    connect_error(&a, Some(3), &peer(&b), Lane::Client).await;
+    wait_for_stats(&b, |stats| stats.refused == 1).await;
+    assert_eq!(b.take_origin(node(1)), None);
+    link(&a, &b, Lane::Client).await;
+    assert_eq!(b.take_origin(node(1)), Some(a.local_addr().ip()));
+    assert_eq!(b.take_origin(node(1)), None);
+}
+
+#[tokio::test]
 async fn burst_of_small_frames_is_delivered_and_counted() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Append).await;
