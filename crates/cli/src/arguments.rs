@@ -58,6 +58,15 @@ pub(crate) enum Command {
     /// Provide a node's mounted database as a file for any SQLite, through FUSE
     #[command(visible_alias = "fuse")]
     Mount(MountArguments),
+    /// Check that a singleton's program works here, or that this machine stands by
+    ///
+    /// Exits with code 0 or 1. A probe applies only where the program runs.
+    Health(crate::health::HealthArguments),
+    /// Copy this binary, for example into a volume that another container mounts
+    CopyBinary {
+        /// The file or directory to write the binary to
+        path: std::path::PathBuf,
+    },
     /// Run SQL on a node, interactively or from a script
     Shell(ShellArguments),
     /// Print committed changes as they happen, one JSON object per line

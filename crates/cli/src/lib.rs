@@ -9,6 +9,8 @@
 //! | `sqlrep rqlited` | Runs a node with rqlited's flags |
 //! | `sqlrep run`, `sqlrep library` | Preload or write out the SQLite extension |
 //! | `sqlrep mount` | Provides the database through FUSE |
+//! | `sqlrep health` | Checks a singleton's supervisor and its program |
+//! | `sqlrep copy-binary` | Copies the binary, as into a container's volume |
 //! | `sqlrep shell` | Runs SQL on a node |
 //! | `sqlrep changes` | Prints the change feed |
 //! | `sqlrep status` | Shows the status of a node and its cluster |
@@ -39,11 +41,13 @@ mod changes;
 mod check;
 mod client;
 mod cluster;
+mod copy_binary;
 mod db;
 mod each;
 mod exit;
 mod files;
 mod flag_order;
+mod health;
 mod help;
 mod init;
 mod library;
@@ -65,6 +69,7 @@ mod secrets;
 mod settings;
 mod shell;
 mod signals;
+mod singleton;
 #[cfg(test)]
 mod source_commit;
 mod status;
@@ -126,6 +131,8 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Run(arguments) => library::run(&arguments),
         Command::Library(arguments) => library::library(&arguments),
         Command::Mount(arguments) => mount::run(&arguments),
+        Command::Health(arguments) => health::run(&arguments),
+        Command::CopyBinary { path } => copy_binary::run(&path),
         Command::Shell(arguments) => shell::run(&arguments),
         Command::Changes(arguments) => changes::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),

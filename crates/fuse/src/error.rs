@@ -38,8 +38,8 @@ pub enum MountError {
     /// The system doesn't let this process use FUSE.
     #[error(
         "failed to mount with FUSE: {0}; /dev/fuse must be readable and writable, a user other \
-         than root needs the package fuse3, and a container needs --device /dev/fuse and \
-         --cap-add SYS_ADMIN"
+         than root needs the package fuse3 and a name in /etc/passwd, and a container needs \
+         --device /dev/fuse and --cap-add SYS_ADMIN"
     )]
     Fuse(io::Error),
 }

@@ -8,7 +8,10 @@ const EXAMPLES: &str = include_str!("examples.txt");
 
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["cluster", "init", "node", "rqlited"]),
-    ("Connect applications", &["run", "mount", "library"]),
+    (
+        "Connect applications",
+        &["run", "mount", "library", "health", "copy-binary"],
+    ),
     (
         "Work with data",
         &["shell", "db", "backup", "load", "changes"],

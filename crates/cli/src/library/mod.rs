@@ -14,7 +14,7 @@ use program::Program;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, Permissions};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::{self, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -49,9 +49,25 @@ pub(crate) struct RunArguments {
     /// in `SQLREP_MARKERS`]
     #[arg(long, value_name = "PATH", requires = "singleton")]
     mount: Vec<PathBuf>,
+    #[command(flatten)]
+    options: crate::singleton::SingletonOptions,
+    /// First create the named databases of the mounts, unless they exist
+    #[arg(long)]
+    create_databases: bool,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
+}
+
+impl RunArguments {
+    fn mounts(&self) -> Vec<PathBuf> {
+        let mut mounts = self.mount.clone();
+        if mounts.is_empty() {
+            let listed = env::var_os("SQLREP_MARKERS").unwrap_or_default();
+            mounts.extend(env::split_paths(&listed).filter(|it| !it.as_os_str().is_empty()));
+        }
+        mounts
+    }
 }
 
 /// Runs `sqlrep library`, which writes the library and prints its path.
@@ -63,15 +79,19 @@ pub(crate) fn library(arguments: &LibraryArguments) -> Exit {
     let path = library.and_then(|library| match &arguments.path {
         None => install_in_cache(library.contents),
         Some(path) => {
-            let is_directory = path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
-            let path = match is_directory {
-                true => path.join(FILE_NAME),
-                false => path.clone(),
-            };
+            let path = destination(path, FILE_NAME);
             write_file(&path, library.contents).map(|()| path)
         }
     });
     terminal::print_result(path.map(|path| format!("{}\n", path.display())))
+}
+
+/// Returns `path`, or the file `name` in it if it is a directory.
+pub(crate) fn destination(path: &Path, name: &str) -> PathBuf {
+    match path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        true => path.join(name),
+        false => path.to_owned(),
+    }
 }
 
 /// Runs `sqlrep run`. Unless it is a singleton, the program replaces this process, so it receives
@@ -91,6 +111,12 @@ pub(crate) fn run(arguments: &RunArguments) -> Exit {
             return Exit::Failed;
         }
     };
+    if arguments.create_databases
+        && let Err(error) = crate::mount::create_databases(&arguments.mounts())
+    {
+        terminal::error(error);
+        return Exit::Failed;
+    }
     let preloaded = Preloaded { arguments, library };
     #[cfg(target_os = "linux")]
     if let Some(name) = &arguments.singleton {
@@ -141,12 +167,8 @@ impl Preloaded<'_> {
 
         logging::start(LogFormat::Text, LEVEL_QUIET)?;
         supervisor::check_program(&self.arguments.command[0])?;
-        let mut mounts = self.arguments.mount.clone();
-        if mounts.is_empty() {
-            let listed = env::var_os("SQLREP_MARKERS").unwrap_or_default();
-            mounts.extend(env::split_paths(&listed).filter(|it| !it.as_os_str().is_empty()));
-        }
-        supervisor::Supervisor::new()?.run(self, Some(&supervisor::Lease::new(name, mounts)?))
+        let lease = supervisor::Lease::new(name, self.arguments.mounts())?;
+        supervisor::Supervisor::new(Some(lease), &self.arguments.options)?.run(self)
     }
 }
 
@@ -247,20 +269,25 @@ fn install_in(cache: &Path, user: u32, contents: &[u8]) -> io::Result<PathBuf> {
     Ok(library)
 }
 
-/// Replaces a file atomically, unless it already has these contents. Overwriting a library in place
-/// would crash the programs that have loaded it.
+/// Replaces a file, unless it already has these contents.
 fn write_file(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let write = || {
-        match fs::metadata(path) {
-            Ok(old) if !old.is_file() => return Err(io::Error::other("it isn't a regular file")),
-            Ok(old) if old.len() == contents.len() as u64 && fs::read(path)? == contents => {
-                return Ok(());
-            }
-            _ => {}
+    let has_size = fs::metadata(path).is_ok_and(|old| old.len() == contents.len() as u64);
+    match has_size && fs::read(path).is_ok_and(|old| old == contents) {
+        true => Ok(()),
+        false => replace_file(path, contents),
+    }
+}
+
+/// Atomically writes a file that every user can run. Overwriting it in place would fail, or crash
+/// the programs that have loaded it.
+pub(crate) fn replace_file(path: &Path, mut contents: impl Read) -> io::Result<()> {
+    let mut write = || {
+        if fs::metadata(path).is_ok_and(|old| !old.is_file()) {
+            return Err(io::Error::other("it isn't a regular file"));
         }
         let absolute = std::path::absolute(path)?;
         let mut file = tempfile::NamedTempFile::new_in(absolute.parent().unwrap_or(&absolute))?;
-        file.write_all(contents)?;
+        io::copy(&mut contents, file.as_file_mut())?;
         (file.as_file()).set_permissions(Permissions::from_mode(0o755))?;
         file.persist(path).map(drop).map_err(|failed| failed.error)
     };

@@ -21,6 +21,10 @@ struct Daemon<'a> {
 }
 
 pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome {
+    let markers = Vec::from_iter(pairs.iter().map(|[marker, _]| marker.clone()));
+    if arguments.create_databases {
+        super::create_databases(&markers)?;
+    }
     let start = || {
         let mounts = Mount::start_all(pairs, arguments.singleton.is_some()).map(Arc::new);
         mounts.map(|mounts| Daemon {
@@ -29,16 +33,22 @@ pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome
             mounts,
         })
     };
-    let Some(name) = &arguments.singleton else {
-        let daemon = start()?;
-        return Supervisor::new()?.run(&daemon, None);
+    let lease = match &arguments.singleton {
+        Some(name) => {
+            check_program(&arguments.command[0])?;
+            Some(Lease::new(name, markers)?)
+        }
+        // The kernel discards the signals for which a first process has no handler.
+        None if std::process::id() == 1 => None,
+        None => {
+            let daemon = start()?;
+            return Supervisor::new(None, &arguments.options)?.run(&daemon);
+        }
     };
-    check_program(&arguments.command[0])?;
-    let markers = pairs.iter().map(|[marker, _]| marker.clone()).collect();
-    let (lease, mut supervisor) = (Lease::new(name, markers)?, Supervisor::new()?);
+    let mut supervisor = Supervisor::new(lease, &arguments.options)?;
     let is_moving_in = |at: usize| pairs[at][1].symlink_metadata().is_ok_and(|it| it.is_file());
-    match supervisor.wait_for_node(&lease, is_moving_in)? {
-        true => supervisor.run(&start()?, Some(&lease)),
+    match supervisor.wait_for_node(is_moving_in)? {
+        true => supervisor.run(&start()?),
         false => Ok(0),
     }
 }

@@ -1,9 +1,11 @@
 //! `sqlrep mount`, which provides a node's database through FUSE.
 
+mod create;
 #[cfg(target_os = "linux")]
 mod daemon;
 mod import;
 
+pub(crate) use create::create_databases;
 pub(crate) use import::import_directory;
 
 use crate::exit::Exit;
@@ -30,6 +32,11 @@ pub(crate) struct MountArguments {
     /// when that one fails
     #[arg(long, value_name = "NAME", value_parser = parse_singleton, requires = "command")]
     singleton: Option<String>,
+    #[command(flatten)]
+    options: crate::singleton::SingletonOptions,
+    /// First create the named databases of the mounts, unless they exist
+    #[arg(long)]
+    create_databases: bool,
     /// The application and its arguments [default: run until stopped]
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,

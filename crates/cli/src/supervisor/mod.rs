@@ -1,43 +1,38 @@
 //! Runs the program of `sqlrep mount`, or of `sqlrep run --singleton`, as a child process.
+//!
+//! The main thread handles signals, children and the lease. A second thread serves clients and
+//! health checks, so that their load can't delay a renewal or a deadline.
 
 mod deadline;
+mod events;
+mod forward;
+mod health;
 mod lease;
 mod program;
+mod reaper;
+mod singleton;
 
 pub(crate) use lease::Lease;
 pub(crate) use program::check_program;
 
-use futures_util::future::{FutureExt, LocalBoxFuture, select_all};
+use crate::singleton::SingletonOptions;
+use events::{Events, Signals};
+use futures_util::future::LocalBoxFuture;
 use program::Program;
+use reaper::Reaper;
 use rustix::process::Signal;
-use sqlrep_pages_wire::singleton::GENERATION_VARIABLE;
+use singleton::Singleton;
 use std::error::Error;
 use std::future::pending;
-use std::io;
 use std::process::Command;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{self, SignalKind};
-use tokio::time::{Instant, sleep_until};
 
-/// The signals that the program receives. Without a program, the first two stop the supervisor.
-const FORWARDED: [Signal; 6] = [
-    Signal::INT,
-    Signal::TERM,
-    Signal::HUP,
-    Signal::QUIT,
-    Signal::USR1,
-    Signal::USR2,
-];
-
-/// Time that the program has to exit once its database can no longer be served.
-const FAILED_GRACE: Duration = Duration::from_secs(10);
-
-/// Time that the rest of the process group has to exit after the program.
-const GROUP_GRACE: Duration = Duration::from_millis(500);
+/// The pause after a listener's error, which can last, as when descriptors have run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The exit code of the process, or the error to print.
-pub(crate) type Outcome = Result<i32, Box<dyn Error>>;
+pub(crate) type Outcome<T = i32> = Result<T, Box<dyn Error>>;
 
 /// What a supervisor runs.
 pub(crate) trait Subject {
@@ -55,142 +50,56 @@ pub(crate) trait Subject {
 
 /// Receives the signals of this process from its creation on.
 pub(crate) struct Supervisor {
-    signals: Vec<unix::Signal>,
+    signals: Signals,
+    singleton: Option<Singleton>,
+    reaper: Reaper,
     runtime: Runtime,
 }
 
-fn listen(signal: Signal) -> io::Result<unix::Signal> {
-    unix::signal(SignalKind::from_raw(signal.as_raw()))
-}
-
 impl Supervisor {
-    pub(crate) fn new() -> io::Result<Self> {
+    /// With a lease, the program runs only while this process has that lease.
+    pub(crate) fn new(lease: Option<Lease>, options: &SingletonOptions) -> Outcome<Self> {
+        let mut stops = vec![Signal::INT, Signal::TERM];
+        if lease.is_some() {
+            // The stop signals of nginx, PHP-FPM and Apache. A standby has no program to obey them.
+            stops.extend([Signal::QUIT, Signal::WINCH]);
+        }
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let signals = runtime
-            .block_on(async { FORWARDED.into_iter().map(listen).collect::<Result<_, _>>() })?;
-        Ok(Self { signals, runtime })
-    }
-
-    /// Waits until the node serves the mounts, except for a database that `is_moving_in`. Returns
-    /// `false` if a signal asks this process to stop first.
-    pub(crate) fn wait_for_node(
-        &mut self,
-        lease: &Lease,
-        is_moving_in: impl Fn(usize) -> bool,
-    ) -> Result<bool, String> {
-        let mut events = Events::new(&mut self.signals, Box::pin(pending()));
-        self.runtime.block_on(async {
-            tokio::select! {
-                _ = events.wait_for_stop() => Ok(false),
-                served = lease.wait_for_node(is_moving_in) => served.map(|()| true),
-            }
+        Ok(Self {
+            signals: runtime.block_on(async { Signals::new(stops, options.stop_signal) })?,
+            singleton: lease.map(|it| Singleton::new(it, options)).transpose()?,
+            reaper: Reaper::default(),
+            runtime,
         })
     }
 
-    /// Runs until the program exits or a signal arrives. With a lease, the program runs only while
-    /// this process has that lease.
-    pub(crate) fn run(mut self, subject: &dyn Subject, lease: Option<&Lease>) -> Outcome {
+    /// Waits until the node serves a singleton's mounts, except for a database that `is_moving_in`.
+    /// Returns `false` if a signal asks this process to stop first.
+    pub(crate) fn wait_for_node(&mut self, is_moving_in: impl Fn(usize) -> bool) -> Outcome<bool> {
+        let Some(singleton) = &self.singleton else {
+            return Ok(true);
+        };
+        let mut events = Events::new(&mut self.signals, Box::pin(pending()));
+        let served = events.unless_stopped(singleton.lease.wait_for_node(is_moving_in));
+        let served = self.runtime.block_on(self.reaper.during(served))?;
+        Ok(served.transpose()?.is_some())
+    }
+
+    /// Runs until the program exits or a signal arrives.
+    pub(crate) fn run(mut self, subject: &dyn Subject) -> Outcome {
         let mut events = Events::new(&mut self.signals, subject.failure());
-        let code = self.runtime.block_on(async {
-            if let Some(lease) = lease {
-                let code = run_singleton(subject, lease, &mut events).await;
-                lease.release().await;
-                return code;
+        let code = self.runtime.block_on(self.reaper.during(async {
+            if let Some(singleton) = &self.singleton {
+                return Box::pin(singleton.run(subject, &self.reaper, &mut events)).await;
             }
-            let program = subject.command(None).map(Program::start).transpose()?;
+            let start = |command| Program::start(command, &self.reaper);
+            let program = subject.command(None).map(start).transpose()?;
             subject.on_started();
-            match program {
-                Some(mut program) => events.forward_until_exit(&mut program).await,
-                None => Ok(events.wait_for_stop().await),
-            }
-        })?;
-        Ok(events.failed_at.map_or(code, |_| 1))
-    }
-}
-
-async fn run_singleton(subject: &dyn Subject, lease: &Lease, events: &mut Events<'_>) -> Outcome {
-    // Ctrl-Z would suspend only this process, and leave the program running without a lease.
-    let _ignored = listen(Signal::TSTP)?;
-    loop {
-        let grant = tokio::select! {
-            biased;
-            code = events.wait_for_stop() => return Ok(code),
-            grant = lease.acquire() => grant?,
-        };
-        let command = subject.command(Some(grant.generation));
-        let mut command = command.ok_or("--singleton needs a command")?;
-        command.env(GENERATION_VARIABLE, grant.generation.to_string());
-        let mut program = Program::start_in_group(command)?;
-        subject.on_started();
-        let loss = tokio::select! {
-            biased;
-            loss = lease.keep(grant) => loss,
-            code = events.forward_until_exit(&mut program) => {
-                program.stop_group(lease.now().after(GROUP_GRACE)).await?;
-                return code;
-            }
-        };
-        // A blocked log must not delay the stop.
-        program.stop_group(loss.kill_at).await?;
-        tracing::warn!("stopped the program, because {}", loss.why);
-        // A killed program remains until its requests to FUSE have failed.
-        let code = program.exit_code().await?;
-        if events.is_stopping {
-            return Ok(code);
-        }
-    }
-}
-
-/// The events that concern a program from outside.
-struct Events<'a> {
-    signals: &'a mut [unix::Signal],
-    failure: LocalBoxFuture<'a, ()>,
-    failed_at: Option<Instant>,
-    is_stopping: bool,
-}
-
-impl<'a> Events<'a> {
-    fn new(signals: &'a mut [unix::Signal], failure: LocalBoxFuture<'a, ()>) -> Self {
-        Self {
-            signals,
-            failure: Box::pin(failure.fuse()),
-            failed_at: None,
-            is_stopping: false,
-        }
-    }
-
-    /// Returns the next signal for the program. This method is cancel safe.
-    async fn next(&mut self) -> Signal {
-        let received = select_all(self.signals.iter_mut().map(|it| Box::pin(it.recv())));
-        let kill_at = self.failed_at.unwrap_or_else(Instant::now) + FAILED_GRACE;
-        let signal = tokio::select! {
-            (_, index, _) = received => FORWARDED[index],
-            () = &mut self.failure => {
-                self.failed_at = Some(Instant::now());
-                Signal::TERM
-            }
-            () = sleep_until(kill_at), if self.failed_at.is_some() => {
-                self.failed_at = Some(kill_at);
-                Signal::KILL
-            }
-        };
-        self.is_stopping |= FORWARDED[..2].contains(&signal);
-        signal
-    }
-
-    async fn wait_for_stop(&mut self) -> i32 {
-        while !self.is_stopping {
-            self.next().await;
-        }
-        0
-    }
-
-    async fn forward_until_exit(&mut self, program: &mut Program) -> Outcome {
-        loop {
-            tokio::select! {
-                code = program.exit_code() => return Ok(code?),
-                signal = self.next() => program.signal(signal),
-            }
-        }
+            Ok(match program {
+                Some(program) => events.pass_on(&program, program.exit_code()).await,
+                None => events.unless_stopped(pending()).await.unwrap_or(0),
+            })
+        }))??;
+        Ok(if events.has_failed() { 1 } else { code })
     }
 }

@@ -1,16 +1,21 @@
 //! The supervised process, and the process group of a singleton.
 
 use super::deadline::Deadline;
+use super::reaper::Reaper;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use rustix::process::{
+    Pid, Signal, WaitStatus, kill_process, kill_process_group, test_kill_process_group,
+};
+use sqlrep_extension::direct::{kill_group_on_close, kill_with_parent};
 use std::ffi::OsStr;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, io};
-use tokio::process::Child;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// Interval between two checks whether a process group is empty, for which there is no event.
@@ -35,55 +40,88 @@ pub(crate) fn check_program(program: &OsStr) -> Result<(), String> {
 }
 
 pub(super) struct Program {
-    child: Child,
     id: Pid,
+    status: watch::Receiver<Option<WaitStatus>>,
+    /// Exists if the program leads a process group, and kills that group when it is closed.
+    group: Option<[OwnedFd; 2]>,
 }
 
 impl Program {
-    pub(super) fn start(command: Command) -> Result<Self, String> {
+    pub(super) fn start(mut command: Command, reaper: &Reaper) -> Result<Self, String> {
         let name = command.get_program().display().to_string();
-        let child = tokio::process::Command::from(command).spawn();
-        let child = child.map_err(|error| format!("failed to run {name}: {error}"))?;
-        let id = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let id = id.expect("a process that hasn't been waited for has an ID");
-        Ok(Self { child, id })
+        let child = command.spawn();
+        let id = Pid::from_child(&child.map_err(|error| format!("failed to run {name}: {error}"))?);
+        let (status, group) = (reaper.watch(id), None);
+        Ok(Self { id, status, group })
     }
 
-    /// Starts a program that leads a process group, and dies with the calling thread.
-    pub(super) fn start_in_group(mut command: Command) -> Result<Self, String> {
-        sqlrep_extension::direct::kill_with_parent(command.process_group(0));
-        Self::start(command)
+    /// Starts a program in a new process group, which doesn't outlive this process.
+    pub(super) fn start_in_group(mut command: Command, reaper: &Reaper) -> Result<Self, String> {
+        // This covers the moment until the whole group is tied to this process.
+        kill_with_parent(command.process_group(0));
+        let mut program = Self::start(command, reaper)?;
+        let group = kill_group_on_close(program.id.as_raw_pid()).map_err(|error| {
+            program.signal(Signal::KILL);
+            format!("failed to tie the program to its supervisor: {error}")
+        })?;
+        program.group = Some(group);
+        Ok(program)
+    }
+
+    fn has_exited(&self) -> bool {
+        self.status.borrow().is_some()
     }
 
     /// Waits for the program, and returns its status as a shell would.
-    pub(super) async fn exit_code(&mut self) -> io::Result<i32> {
-        let status = self.child.wait().await?;
-        Ok((status.code()).unwrap_or_else(|| 128 + status.signal().unwrap_or_default()))
+    pub(super) async fn exit_code(&self) -> i32 {
+        let mut status = self.status.clone();
+        let status = status
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|it| *it);
+        let status = status.expect("the reaper outlives the program");
+        (status.exit_status()).unwrap_or_else(|| 128 + status.terminating_signal().unwrap_or(0))
     }
 
+    /// Signals only the program if possible, because it decides how its workers stop.
     pub(super) fn signal(&self, signal: Signal) {
-        if let Err(error) = kill_process(self.id, signal) {
+        // A start script neither passes SIGWINCH on nor ends at it.
+        let sent = if self.group.is_some() && (self.has_exited() || signal == Signal::WINCH) {
+            self.signal_group(signal)
+        } else {
+            self.signal_leader(signal)
+        };
+        if let Err(error) = sent {
             tracing::warn!(%error, "failed to send a signal to the command");
         }
     }
 
-    /// Tells the process group to stop, and kills what is left of it at `kill_at`.
-    pub(super) async fn stop_group(&mut self, kill_at: Deadline) -> io::Result<()> {
-        let id = self.id;
-        let send = |signal| match kill_process_group(id, signal) {
-            Ok(()) | Err(Errno::SRCH) => Ok(()),
-            Err(error) => Err(io::Error::other(format!(
-                "failed to stop the program: {error}"
-            ))),
-        };
-        send(Signal::TERM)?;
+    fn signal_leader(&self, signal: Signal) -> Result<(), Errno> {
+        match self.has_exited() {
+            true => Ok(()),
+            false => kill_process(self.id, signal),
+        }
+    }
+
+    fn signal_group(&self, signal: Signal) -> Result<(), Errno> {
+        match kill_process_group(self.id, signal) {
+            Err(Errno::SRCH) => Ok(()),
+            sent => sent,
+        }
+    }
+
+    /// Sends `signal` to the process group, and kills what is left of it at `kill_at`.
+    pub(super) async fn stop_group(&self, signal: Signal, kill_at: Deadline) -> io::Result<()> {
+        let failed = |error| io::Error::other(format!("failed to stop the program: {error}"));
+        self.signal_group(signal).map_err(failed)?;
         while !kill_at.has_passed() {
-            if self.child.try_wait()?.is_some() && test_kill_process_group(id).is_err() {
+            if self.has_exited() && test_kill_process_group(self.id).is_err() {
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }
-        send(Signal::KILL)?;
-        self.child.start_kill()
+        self.signal_group(Signal::KILL).map_err(failed)?;
+        self.signal_leader(Signal::KILL).map_err(failed)
     }
 }

@@ -5,6 +5,8 @@
 compile_error!("sqlrep needs Unix sockets and file descriptors; on Windows, build it in WSL 2");
 
 mod api;
+#[cfg(all(not(shared_library), target_os = "linux"))]
+pub(crate) mod child;
 pub(crate) mod clock;
 mod connection;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]

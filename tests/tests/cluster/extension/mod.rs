@@ -23,6 +23,7 @@ mod replacement;
 mod semantics;
 mod singletons;
 mod stepped;
+mod supervisors;
 mod takeovers;
 mod unreplicated;
 mod upgrade;

@@ -14,7 +14,7 @@ pub(super) fn marker(cluster: &Cluster, node: usize, name: &str) -> PathBuf {
     cluster.nodes[node].directory.with_extension(name)
 }
 
-fn spawn(cluster: &mut Cluster, node: usize) {
+pub(super) fn spawn(cluster: &mut Cluster, node: usize) {
     let mut flags = cluster.bootstrap_flags();
     let flag = |name| {
         format!(

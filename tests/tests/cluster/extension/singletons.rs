@@ -12,6 +12,7 @@ use sqlrep_launcher::{Process, Signal};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 /// Prints its ID and that of a child, and adds a row to each database on every SIGUSR1.
 const PROGRAM: &str = "import os, signal, sqlite3, subprocess, sys
@@ -30,16 +31,16 @@ while signal.sigwait([signal.SIGUSR1]):
             print(error)
     print('committed', done, flush=True)";
 
-struct Supervisor {
-    process: Process,
+pub(super) struct Supervisor {
+    pub(super) process: Process,
     log: PathBuf,
 }
 
-fn send(process: i32, signal: Signal) {
+pub(super) fn send(process: i32, signal: Signal) {
     kill_process(Pid::from_raw(process).unwrap(), signal).unwrap();
 }
 
-fn wait_for_end(process: i32) {
+pub(super) fn wait_for_end(process: i32) {
     until("the process has ended", || {
         let status = fs::read_to_string(format!("/proc/{process}/stat"));
         status
@@ -59,9 +60,12 @@ pub(super) fn singleton(mount: &Path) -> Command {
 
 impl Supervisor {
     fn start(mut command: Command, paths: &[PathBuf]) -> Self {
-        let log = paths[0].with_extension("supervisor");
-        let file = File::create(&log).unwrap();
         command.args(["--", "python3", "-c", PROGRAM]).args(paths);
+        Self::spawn(command, paths[0].with_extension("supervisor"))
+    }
+
+    pub(super) fn spawn(mut command: Command, log: PathBuf) -> Self {
+        let file = File::create(&log).unwrap();
         let process = Process::spawn(command.stdout(file.try_clone().unwrap()).stderr(file));
         Self {
             process: process.unwrap(),
@@ -80,12 +84,12 @@ impl Supervisor {
         log.split_inclusive('\n').filter_map(rest).collect()
     }
 
-    fn wait_for(&self, text: &str) -> String {
+    pub(super) fn wait_for(&self, text: &str) -> String {
         until(text, || self.lines(text).pop())
     }
 
     /// Returns the IDs of the newest program and of its child.
-    fn processes(&self) -> [i32; 2] {
+    pub(super) fn processes(&self) -> [i32; 2] {
         let line = self.wait_for("started ");
         <[_; 2]>::from(line.split_once(' ').unwrap()).map(|id| id.parse().unwrap())
     }
@@ -102,10 +106,18 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
+        // The child of `PROGRAM` ignores SIGTERM, but not SIGALRM.
         for signal in [Signal::TERM, Signal::CONT] {
             self.process.signal(signal).unwrap();
         }
-        self.process.wait().unwrap();
+        while self
+            .process
+            .wait_timeout(Duration::from_millis(100))
+            .unwrap()
+            .is_none()
+        {
+            self.process.signal(Signal::ALARM).unwrap();
+        }
     }
 }
 
@@ -144,8 +156,10 @@ fn assert_frozen_instance_is_fenced(
     }
 
     let stopped = second.processes();
-    drop(second);
+    // The child ignores SIGTERM, and gets little time after a program that ends by itself.
+    send(stopped[0], Signal::TERM);
     stopped.into_iter().for_each(wait_for_end);
+    drop(second);
     until("the first machine takes over again", || {
         (first.lines("started ").len() == 2).then_some(())
     });
@@ -203,7 +217,7 @@ fn the_program_runs_only_with_its_node_and_its_supervisor() {
     });
     supervisor.process.kill().unwrap();
     wait_for_end(second);
-    send(child, Signal::KILL);
+    wait_for_end(child);
 }
 
 #[test]

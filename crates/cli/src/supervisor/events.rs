@@ -1,0 +1,116 @@
+//! The events that concern a program from outside: signals, and the failure of its database.
+
+use super::program::Program;
+use crate::singleton::SIGNALS;
+use futures_util::future::{FutureExt, LocalBoxFuture, select_all};
+use rustix::process::Signal;
+use std::fs::File;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{Instant, sleep_until};
+
+/// Time that the program has to exit once its database can no longer be served.
+const FAILED_GRACE: Duration = Duration::from_secs(10);
+
+pub(super) fn listen(signal: Signal) -> io::Result<unix::Signal> {
+    unix::signal(SignalKind::from_raw(signal.as_raw()))
+}
+
+/// Receives the signals of this process from its creation on.
+pub(super) struct Signals {
+    streams: Vec<(Signal, unix::Signal)>,
+    /// The signals that ask for a stop.
+    stops: Vec<Signal>,
+}
+
+impl Signals {
+    pub(super) fn new(mut stops: Vec<Signal>, named: Option<Signal>) -> io::Result<Self> {
+        stops.extend(named);
+        // Apache stops at SIGWINCH, which a terminal also sends when it is resized.
+        let is_resize = named != Some(Signal::WINCH) && File::open("/dev/tty").is_ok();
+        let streams = (SIGNALS.iter())
+            .filter(|(_, signal)| *signal != Signal::WINCH || !is_resize)
+            .map(|&(_, signal)| Ok((signal, listen(signal)?)))
+            .collect::<io::Result<_>>()?;
+        Ok(Self { streams, stops })
+    }
+
+    async fn next(&mut self) -> Signal {
+        let streams = self.streams.iter_mut();
+        let index = select_all(streams.map(|(_, it)| Box::pin(it.recv())))
+            .await
+            .1;
+        self.streams[index].0
+    }
+}
+
+pub(super) struct Events<'a> {
+    signals: &'a mut Signals,
+    failure: LocalBoxFuture<'a, ()>,
+    failed_at: Option<Instant>,
+    /// The last signal that asked for a stop.
+    pub(super) stop: Option<Signal>,
+}
+
+impl<'a> Events<'a> {
+    pub(super) fn new(signals: &'a mut Signals, failure: LocalBoxFuture<'a, ()>) -> Self {
+        Self {
+            signals,
+            failure: Box::pin(failure.fuse()),
+            failed_at: None,
+            stop: None,
+        }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed_at.is_some()
+    }
+
+    /// Returns the next signal for the program. This method is cancel safe.
+    async fn next(&mut self) -> Signal {
+        let kill_at = self.failed_at.unwrap_or_else(Instant::now) + FAILED_GRACE;
+        let signal = tokio::select! {
+            signal = self.signals.next() => signal,
+            () = &mut self.failure => {
+                self.failed_at = Some(Instant::now());
+                Signal::TERM
+            }
+            () = sleep_until(kill_at), if self.failed_at.is_some() => {
+                self.failed_at = Some(kill_at);
+                Signal::KILL
+            }
+        };
+        if self.signals.stops.contains(&signal) {
+            self.stop = Some(signal);
+        }
+        signal
+    }
+
+    /// Waits for `work`, or returns `None` if a stop is requested first.
+    pub(super) async fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        while self.stop.is_none() {
+            tokio::select! {
+                biased;
+                _ = self.next() => {}
+                result = &mut work => return Some(result),
+            }
+        }
+        None
+    }
+
+    /// Passes signals on to the program until `work` is done.
+    pub(super) async fn pass_on<T>(&mut self, to: &Program, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                // systemd signals all processes at once, and the exit mustn't look like a crash.
+                biased;
+                signal = self.next() => to.signal(signal),
+                result = &mut work => return result,
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Runs a program while this process has its lease, and stands by otherwise.
+
+use super::events::{Events, listen};
+use super::forward::{self, Forwarder};
+use super::health::{self, Phase};
+use super::program::Program;
+use super::reaper::Reaper;
+use super::{Lease, Outcome, Subject};
+use crate::singleton::{Forward, SingletonOptions};
+use rustix::process::{Signal, getpid, set_child_subreaper};
+use sqlrep_extension::direct::DescriptorLimits;
+use sqlrep_pages_wire::singleton::GENERATION_VARIABLE;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Time that the rest of the process group has to exit after a program that ended by itself.
+const GROUP_GRACE: Duration = Duration::from_millis(500);
+
+/// The same time after a requested stop, which ends a start script before the real program.
+const STOP_GRACE: Duration = Duration::from_secs(30);
+
+pub(super) struct Singleton {
+    pub(super) lease: Lease,
+    forward: Option<Forward>,
+    phase: watch::Sender<Phase>,
+    /// The inherited limits, because a program that uses `select` fails with higher ones.
+    limits: DescriptorLimits,
+    /// The thread for clients and health checks.
+    network: Runtime,
+}
+
+impl Singleton {
+    pub(super) fn new(lease: Lease, options: &SingletonOptions) -> Outcome<Self> {
+        let mut network = Builder::new_multi_thread();
+        let network = network.worker_threads(1).enable_all().build()?;
+        let phase = watch::Sender::new(Phase::Idle);
+        if let Some(path) = &options.health_socket {
+            let _context = network.enter();
+            let listener = health::bind(path).map_err(|error| {
+                format!(
+                    "failed to listen at {}: {error}; each supervisor needs a --health-socket of \
+                     its own, in a writable directory",
+                    path.display()
+                )
+            })?;
+            network.spawn(health::serve(listener, phase.subscribe(), lease.view()));
+        }
+        // A process group isn't empty until its orphans are reaped, which not every init does.
+        if let Err(error) = set_child_subreaper(Some(getpid())) {
+            tracing::warn!(%error, "failed to adopt the program's orphans");
+        }
+        let limits = DescriptorLimits::current()?;
+        sqlrep_disk::descriptors::raise_limit();
+        Ok(Self {
+            lease,
+            forward: options.forward.clone(),
+            phase,
+            limits,
+            network,
+        })
+    }
+
+    pub(super) async fn run(
+        &self,
+        subject: &dyn Subject,
+        reaper: &Reaper,
+        events: &mut Events<'_>,
+    ) -> Outcome {
+        // Ctrl-Z would suspend only this process, and leave the program running without a lease.
+        let _ignored = listen(Signal::TSTP)?;
+        let start = |it| Forwarder::start(it, self.lease.view(), self.network.handle());
+        let forwarder = self.forward.as_ref().map(start).transpose()?;
+        let Some(address) = events.unless_stopped(self.register()).await.transpose()? else {
+            return Ok(0);
+        };
+        let code = self.take_turns(subject, address, reaper, events).await;
+        self.phase.send_replace(Phase::Stopping);
+        self.lease.release().await;
+        // After a crash, the restart is more urgent. Another signal also ends the wait.
+        if let Some(forwarder) = forwarder
+            && events.stop.take().is_some()
+        {
+            tokio::select! {
+                _ = events.unless_stopped(forwarder.finish()) => {}
+                never = self.lease.follow() => match never {},
+            }
+        }
+        code
+    }
+
+    /// Sets the program's address for other machines, and returns that for this one.
+    async fn register(&self) -> Outcome<Option<SocketAddr>> {
+        let Some(forward) = &self.forward else {
+            return Ok(None);
+        };
+        let node = self.lease.node_address().await?;
+        let address = forward::program_address(forward, &node).await?;
+        self.lease.register(address);
+        Ok(Some(forward::on_this_machine(address)?))
+    }
+
+    async fn take_turns(
+        &self,
+        subject: &dyn Subject,
+        address: Option<SocketAddr>,
+        reaper: &Reaper,
+        events: &mut Events<'_>,
+    ) -> Outcome {
+        while let Some(grant) = events.unless_stopped(self.lease.acquire()).await {
+            let grant = grant?;
+            self.phase
+                .send_replace(Phase::Running(Instant::now(), address));
+            let command = subject.command(Some(grant.generation));
+            let mut command = command.ok_or("--singleton needs a command")?;
+            command.env(GENERATION_VARIABLE, grant.generation.to_string());
+            self.limits.apply_to(&mut command);
+            let program = Program::start_in_group(command, reaper)?;
+            subject.on_started();
+            let loss = tokio::select! {
+                biased;
+                loss = self.lease.keep(grant) => loss,
+                code = self.wait_for_group(&program, events) => return code,
+            };
+            self.phase.send_replace(Phase::Idle);
+            // A blocked log must not delay the stop.
+            program.stop_group(Signal::TERM, loss.kill_at).await?;
+            tracing::warn!("stopped the program, because {}", loss.why);
+            // A killed program remains until its requests to FUSE have failed.
+            let code = program.exit_code().await;
+            if events.stop.is_some() {
+                return Ok(code);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Waits for the program, and then stops the rest of its process group.
+    async fn wait_for_group(&self, program: &Program, events: &mut Events<'_>) -> Outcome {
+        let code = events.pass_on(program, program.exit_code()).await;
+        let (signal, grace) = match events.stop {
+            // The signal has ended a script instead of reaching its program. SIGINT is an
+            // exception, because a shell's background jobs ignore it.
+            Some(stop) if code == 128 + stop.as_raw() && stop != Signal::INT => (stop, STOP_GRACE),
+            Some(_) => (Signal::TERM, STOP_GRACE),
+            None => (Signal::TERM, GROUP_GRACE),
+        };
+        let stopped = program.stop_group(signal, self.lease.now().after(grace));
+        events.pass_on(program, stopped).await?;
+        Ok(code)
+    }
+}
