@@ -103,7 +103,7 @@ impl Workload {
         if let Some(shared) = shared {
             tasks.spawn((self.client(CLIENTS + 3)).read_under_leases(service.clone(), shared));
         }
-        // Each start ends the open locking transactions, which other seeds must leave alone.
+        // Frozen instances hold up the other writers, which other seeds must leave alone.
         if matches!(self.world.seed % 7, 0 | 1 | 4) {
             tasks.spawn(self.client(CLIENTS + 5).supervise(service.clone()));
         }

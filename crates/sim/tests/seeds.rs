@@ -30,10 +30,11 @@ fn reads_under_leases_are_linearizable() {
     }
 }
 
-/// Rule 50: the instances of a singleton follow each other under all faults.
+/// Rule 50: the instances of a singleton follow each other under all faults. The seed has a
+/// singleton for each of three databases.
 #[test]
 fn instances_of_a_singleton_never_overlap() {
-    let report = sqlrep_sim::run(21);
+    let report = sqlrep_sim::run(35);
     assert_eq!(report.problems, Vec::<String>::new());
     for counter in [
         "starts of singletons",

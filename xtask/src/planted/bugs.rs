@@ -30,7 +30,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-pub(super) const BUGS: [(&str, Test); 61] = [
+pub(super) const BUGS: [(&str, Test); 63] = [
     (
         "chain-cached",
         within(
@@ -221,6 +221,22 @@ pub(super) const BUGS: [(&str, Test); 61] = [
             "sqlrep-node",
             "node",
             "simulated::pages::singletons::page::a_frozen_instance_commits_nothing_after_its_successor_has_started",
+        ),
+    ),
+    (
+        "singleton-ended-during-a-commit",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::pages::singletons::page::a_successor_waits_for_a_large_commit_whose_client_has_given_up",
+        ),
+    ),
+    (
+        "singleton-fence-left-with-the-caller",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::pages::singletons::page::a_chain_does_not_pass_an_abandoned_release_that_is_in_the_log",
         ),
     ),
     (

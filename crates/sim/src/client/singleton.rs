@@ -2,7 +2,7 @@
 //! after its lease, as that of a frozen machine does.
 //!
 //! No two supervisors may count on the lease at once, and every commit of an instance must be in
-//! the state that each later instance starts with.
+//! the state that each later instance starts with. That includes commits with unknown outcomes.
 
 use super::Client;
 use super::pages::{Connection, stream};
@@ -11,7 +11,7 @@ use crate::world::Stage;
 use sqlrep_node::PageService;
 use sqlrep_page_client::{ClientError, hello, supervise};
 use sqlrep_pages_wire::opening::Opening;
-use sqlrep_pages_wire::singleton::{Action, Reply, Request, deadlines};
+use sqlrep_pages_wire::singleton::{Action, Reply, Request, Watch, deadlines};
 use sqlrep_pages_wire::{FailureKind, Hello, Level};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -34,14 +34,22 @@ pub(crate) struct Instance {
     began: Option<u64>,
     /// The log index of its last commit.
     committed: u64,
+    /// The row of its last attempt to commit, which is the only one whose outcome can be unknown.
+    attempted: Option<i64>,
+}
+
+fn rows(connection: &Connection) -> Result<Vec<i64>, ClientError> {
+    let ids = connection.image.integers("SELECT id FROM ids");
+    ids.map_err(|error| ClientError::Violation(error.to_string()))
 }
 
 impl Client {
     pub(crate) async fn supervise(self, service: PageService) {
         self.set_up().await;
+        let mut seen = None;
         while self.world.stage() == Stage::Faults {
             sleep(self.random.millis(20, 400)).await;
-            let (holder, sent) = (self.world.unique(), self.world.now());
+            let holder = self.world.unique();
             let call = |action| {
                 let name = self.world.name().to_owned();
                 supervise(
@@ -53,6 +61,19 @@ impl Client {
                     },
                 )
             };
+            // The turn is only advice, so an attempt follows whatever the response is.
+            if self.random.chance(50) {
+                let watch = Watch {
+                    age_ms: Some(self.random.below(600)),
+                    waits: true,
+                    seen,
+                    ..Watch::default()
+                };
+                if let Ok(Reply::Standing { other, .. }) = call(Action::Watch(watch)).await {
+                    seen = other.map(|it| it.generation);
+                }
+            }
+            let sent = self.world.now();
             let generation = match call(Action::Acquire(LEASE_MS)).await {
                 Ok(Reply::Granted(it)) if self.world.now() < self.end_of_lease(sent) => it,
                 Err(ClientError::Closed(_)) => return,
@@ -106,6 +127,7 @@ impl Client {
                 until,
                 began: None,
                 committed: 0,
+                attempted: None,
             });
             (overlaps, all.len() - 1)
         });
@@ -137,6 +159,20 @@ impl Client {
         }
     }
 
+    /// Checks that no earlier instance has added a row since this one started with `first`.
+    fn check_late_rows(&self, own: usize, first: &[i64], now: &[i64]) {
+        let late = self.world.with_instances(|all| {
+            let mut attempts = all[..own].iter().filter_map(|it| it.attempted);
+            attempts.find(|id| now.contains(id) && !first.contains(id))
+        });
+        if let Some(id) = late {
+            self.world.problem(format_args!(
+                "{}: row {id} of a singleton appeared after its successor's start",
+                self.name
+            ));
+        }
+    }
+
     /// Inserts rows until a commit is rejected.
     async fn run_instance(
         &self,
@@ -154,10 +190,17 @@ impl Client {
         let mut connection = Connection::open(stream(service), &greeting).await?;
         let began = connection.begin(Level::Local).await?.state.index;
         self.update_instance(own, |it| it.began = Some(began));
+        let first = rows(&connection)?;
         while self.world.stage() == Stage::Faults {
             sleep(self.random.millis(0, 60)).await;
             connection.begin_writing().await?;
+            self.check_late_rows(own, &first, &rows(&connection)?);
+            if self.random.chance(3) {
+                // The program freezes while it has the writer.
+                sleep(self.random.millis(0, LEASE_MS.into())).await;
+            }
             let id = self.world.unique();
+            self.update_instance(own, |it| it.attempted = id.try_into().ok());
             let sql = format!("INSERT INTO ids VALUES ({id}, '', zeroblob(40))");
             let change = connection.image.execute(&sql);
             let change = change.map_err(|error| ClientError::Violation(error.to_string()))?;

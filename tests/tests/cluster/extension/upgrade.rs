@@ -172,6 +172,55 @@ fn a_mounted_directory_serves_both_libraries_during_an_upgrade(release: &str) {
 #[test]
 #[cfg(target_os = "linux")]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn supervisors_of_both_releases_take_over_during_an_upgrade_from_8232460() {
+    use super::singletons::Supervisor;
+    const PROGRAM: &str = "import signal, sqlite3, sys
+db = sqlite3.connect(sys.argv[1], timeout=60)
+db.executescript('INSERT INTO t VALUES (1)')
+print('rows', *db.execute('SELECT count(*) FROM t').fetchone(), flush=True)
+signal.pause()";
+
+    let (old, new) = (released_program(FIFTH), binary().into());
+    let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
+    let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
+    let mut rows = 0;
+    for (upgraded, leader) in [(0, 2), (1, 1), (2, 1)] {
+        cluster.nodes[upgraded].stop();
+        spawn(&mut cluster, upgraded, &new);
+        cluster.wait_until_ready();
+        make_leader(&mut cluster, leader);
+        let mut active = None;
+        for (program, at) in [(&new, 2), (&old, 0), (&new, 0), (&old, 2), (&new, 2)] {
+            let (mut command, marker) = (Command::new(program), &markers[at]);
+            command
+                .args(["run", "--singleton=web", "--mount"])
+                .arg(marker);
+            command.args(["--", "python3", "-c", PROGRAM]).arg(marker);
+            rows += 1;
+            let next = Supervisor::spawn(command, marker.with_extension(format!("{rows}.log")));
+            if let Some(_predecessor) = active.take() {
+                next.wait_for("standing by");
+                let expected = match leader <= upgraded {
+                    true => format!("standby    web on node {}\n", at + 1),
+                    false => "singleton  web runs".to_owned(),
+                };
+                let words = ["status", "--addr", &cluster.nodes[0].http];
+                until(&expected, || {
+                    crate::command::sqlrep(&words, "").out.find(&expected)
+                });
+            }
+            assert_eq!(next.wait_for("rows "), rows.to_string());
+            active = Some(next);
+        }
+    }
+    cluster.assert_same_checksums();
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn a_singleton_rejects_the_nodes_and_the_library_of_cc58f3e() {
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, released_program(FOURTH)));

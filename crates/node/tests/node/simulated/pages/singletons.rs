@@ -1,13 +1,20 @@
 //! Rule 50: the leases and generations of programs that run as one instance.
 
+mod standbys;
+
 use super::*;
+use crate::changes::history;
 use crate::simulated::mode::test_in_mode;
 use crate::simulated::world::simulated;
+use crate::simulated::{databases, sessions};
+use sqlrep_disk::Loss;
 use sqlrep_page_client::supervise;
 use sqlrep_pages_wire::Level;
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::singleton::{Action, Reply, Request};
-use tokio::time::{Instant, sleep};
+use sqlrep_sql::Begin;
+use std::cell::Cell;
+use tokio::time::{Instant, sleep, timeout};
 
 const LEASE: Duration = Duration::from_secs(10);
 const ACQUIRE: Action = Action::Acquire(10_000);
@@ -230,7 +237,206 @@ fn a_program_that_fills_its_socket_keeps_its_lease() {
     });
 }
 
+fn a_start_and_a_stop_leave_other_transactions_open() {
+    simulated(async || {
+        let (nodes, leader, follower) = start(&mut World::new(10)).await;
+        let (machine, node) = (Machine::on(&nodes[follower]), &nodes[leader]);
+        let session = sessions::open(node, Begin::Immediate).await;
+        sessions::run(node, session, &[INCREMENT]).await.unwrap();
+        machine.acquire().await;
+        machine.call(Action::Release).await.unwrap();
+        sessions::commit(node, session).await.unwrap();
+        assert_eq!(sessions::query_integer(node, COUNTER).await, 11);
+    });
+}
+
+fn a_frozen_instance_loses_the_writer_with_its_generation() {
+    simulated(async || {
+        let (nodes, leader, follower) = start(&mut World::new(11)).await;
+        let (first, second) = (Machine::on(&nodes[follower]), Machine::on(&nodes[leader]));
+        let mut frozen = first.program(first.acquire().await).await;
+        prepare(&mut frozen, INCREMENT).await;
+        let mut successor = second.program(second.acquire().await).await;
+        timeout(SECOND, execute(&mut successor, INCREMENT))
+            .await
+            .unwrap();
+        assert_eq!(sessions::query_integer(&nodes[leader], COUNTER).await, 11);
+    });
+}
+
+fn a_chain_does_not_pass_an_abandoned_release_that_is_in_the_log() {
+    simulated(async || {
+        let mut world = World::new(12);
+        let (nodes, leader, _) = start(&mut world).await;
+        let node = &nodes[leader];
+        let machine = Machine(mount(node, |it| it.chains = true), 1);
+        let program = machine.program(machine.acquire().await).await;
+        let mut line = [connect_with(&machine.0, hello(1)).await.unwrap(), program];
+        world.network.set_latency(Duration::from_millis(20));
+        chains::line_up(&mut line).await;
+
+        let (source, before) = (node.named_mounts().unwrap(), node.status().log.last);
+        let (name, holder, action) = ("web".to_owned(), 1, Action::Release);
+        let mut release = source.supervise(Request {
+            name,
+            holder,
+            action,
+        });
+        while node.status().log.last == before {
+            timeout(SECOND / 1000, &mut release).await.unwrap_err();
+        }
+        drop(release);
+        chains::submit(&mut line[0], INCREMENT).await;
+        assert!(chains::follow(&mut line[1]).await.is_some());
+        chains::submit(&mut line[1], INCREMENT).await;
+        assert_fails(
+            line[1].receive().await,
+            FailureKind::Rejected,
+            "active instance",
+        );
+        assert_eq!(sessions::query_integer(node, COUNTER).await, 11);
+    });
+}
+
+thread_local!(static IS_SLOW: Cell<bool> = const { Cell::new(false) });
+
+/// Returns a world in which each part of a commit takes 12 s, if it begins while [`IS_SLOW`].
+fn slow_world(seed: u64) -> World {
+    let mut world = World::new(seed);
+    world.cost = |worker| match worker == "writer" && IS_SLOW.get() {
+        true => 12 * SECOND,
+        false => Duration::from_micros(50),
+    };
+    world
+}
+
+fn records_between_the_parts_of_another_commit_are_applied_and_replayed() {
+    simulated(async || {
+        let mut world = slow_world(14);
+        let feed = ("change_feed".to_owned(), "true".to_owned());
+        world.cluster_settings.extend([feed]);
+        let (nodes, leader, follower) = start(&mut world).await;
+        let (machine, wait_ms) = (Machine::on(&nodes[leader]), 60_000);
+        let mut other = connect_with(
+            &machine.0,
+            Hello {
+                wait_ms,
+                ..hello(1)
+            },
+        )
+        .await
+        .unwrap();
+        let sql = "INSERT INTO t VALUES (3, zeroblob(9e6))";
+        let change = prepare(&mut other, sql).await;
+        let last = || nodes[leader].status().log.last.unwrap().index.0;
+        let (before, events) = (last(), history(&nodes[leader]).await.len());
+        IS_SLOW.set(true);
+        let restart_program = async {
+            sleep(13 * SECOND).await;
+            IS_SLOW.set(false);
+            assert_eq!(last(), before + 1);
+            machine.acquire().await;
+            machine.call(Action::Release).await.unwrap();
+            (machine.acquire().await, last())
+        };
+        let (committed, (generation, recorded)) =
+            tokio::join!(other.commit(&change, new_key()), restart_program);
+        assert!(committed.unwrap().unwrap().index > recorded);
+        sleep(SECOND).await;
+        let expected = history(&nodes[leader]).await;
+        assert_eq!(expected.len(), events + 1);
+
+        drop((other, machine, nodes));
+        (0..3).for_each(|at| world.power_loss(at, Loss::Everything));
+        let nodes = world.ready().await;
+        sessions::assert_same_state(&nodes).await;
+        for node in &nodes {
+            assert_eq!(
+                sessions::query_integer(node, "SELECT count(*) FROM t").await,
+                3
+            );
+            assert!(history(node).await == expected);
+        }
+        let machine = Machine::on(&nodes[follower]);
+        execute(&mut machine.program(generation).await, INCREMENT).await;
+    });
+}
+
+/// Starts a successor between the two parts of a commit to a named database. Returns the kind of
+/// the commit's failure, and the number of rows with which the successor starts.
+fn succeed_during_a_large_commit(wait_ms: u32, loses_leader: bool) -> (Option<FailureKind>, i64) {
+    simulated(async || {
+        let world = &mut slow_world(13);
+        let nodes = databases::start(world, &["default", "a"]).await;
+        let (leader, follower) = (&nodes[leader(&nodes)], &nodes[(leader(&nodes) + 1) % 3]);
+        let machine = async |node: &Node, holder| {
+            let database = node.named_mounts().unwrap().find("a").await.unwrap();
+            Machine(
+                database.serve(PageServiceOptions::default()).unwrap(),
+                holder,
+            )
+        };
+        let (first, second) = (machine(leader, 1).await, machine(follower, 2).await);
+        let greeting = Opening::Hello(
+            Hello {
+                wait_ms,
+                ..hello(1)
+            },
+            Some(first.acquire().await),
+        );
+        let mut program = Client::open(stream(&first.0), &greeting).await.unwrap();
+        let change = prepare(&mut program, "INSERT INTO t VALUES (1, zeroblob(9e6))").await;
+        IS_SLOW.set(true);
+        let succeed = async {
+            sleep(13 * SECOND).await;
+            IS_SLOW.set(false);
+            let since = Instant::now();
+            let mut successor = second.program(second.acquire().await).await;
+            assert!(since.elapsed() > 10 * SECOND, "the successor didn't wait");
+            successor.begin(Level::Local).await.unwrap();
+            world.network.heal();
+            successor.image.integers("SELECT count(*) FROM t").unwrap()[0]
+        };
+        let meanwhile = async {
+            sleep(14 * SECOND).await;
+            // A write to a named database would wake a thread that takes over the slow part.
+            let other = databases::write(follower, "default", "INSERT INTO t (x) VALUES (1)");
+            timeout(SECOND, other).await.unwrap();
+            if loses_leader {
+                world.network.isolate(leader.id());
+            }
+        };
+        let (committed, seen, ()) =
+            tokio::join!(program.commit(&change, new_key()), succeed, meanwhile);
+        sleep(2 * LEASE).await;
+        assert_eq!(databases::sum(&nodes, "a").await, seen);
+        let kind = |error| match error {
+            ClientError::Failed(failure) => failure.kind,
+            other => panic!("{other}"),
+        };
+        (committed.err().map(kind), seen)
+    })
+}
+
+fn a_successor_waits_for_a_large_commit_whose_client_has_given_up() {
+    assert_eq!(
+        succeed_during_a_large_commit(1000, false),
+        (Some(FailureKind::Unknown), 1)
+    );
+}
+
+fn a_large_commit_of_a_deposed_leader_does_not_follow_the_successor() {
+    let (failure, rows) = succeed_during_a_large_commit(60_000, true);
+    assert_eq!((failure.is_some(), rows), (true, 0));
+}
+
 test_in_mode!(page, Page:
+    a_start_and_a_stop_leave_other_transactions_open,
+    records_between_the_parts_of_another_commit_are_applied_and_replayed,
+    a_frozen_instance_loses_the_writer_with_its_generation,
+    a_chain_does_not_pass_an_abandoned_release_that_is_in_the_log,
+    a_successor_waits_for_a_large_commit_whose_client_has_given_up,
+    a_large_commit_of_a_deposed_leader_does_not_follow_the_successor,
     a_program_that_fills_its_socket_keeps_its_lease,
     a_frozen_instance_commits_nothing_after_its_successor_has_started,
     a_former_instance_neither_commits_in_a_chain_nor_harms_it,
