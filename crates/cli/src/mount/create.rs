@@ -5,19 +5,19 @@ use sqlrep_extension::direct::{create_database, read_marker};
 use sqlrep_pages_wire::Marker;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::runtime::Builder;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Number of pauses in which a node that is starting must write its marker.
 const PAUSES_MAX: u32 = 150;
 
-#[allow(clippy::disallowed_methods, reason = "the node is another process")]
-fn wait_for_marker(path: &Path) -> Result<Marker, Error> {
+async fn wait_for_marker(path: &Path) -> Result<Marker, Error> {
     for _ in 0..PAUSES_MAX {
         if path.exists() && !read_marker(path)?.cluster.is_empty() {
             break;
         }
-        std::thread::sleep(PAUSE);
+        tokio::time::sleep(PAUSE).await;
     }
     read_marker(path)
 }
@@ -27,9 +27,12 @@ pub(crate) fn create_databases(mounts: &[PathBuf]) -> Result<(), String> {
     if mounts.is_empty() {
         return Err("--create-databases needs the paths of the mounts in SQLREP_MARKERS".into());
     }
+    let runtime = Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.map_err(|error| format!("failed to start a runtime: {error}"))?;
     // In a mounted directory, the program creates its databases itself.
     for path in mounts.iter().filter(|path| !path.is_dir()) {
-        let created = wait_for_marker(path).and_then(|marker| match marker.database.is_empty() {
+        let marker = runtime.block_on(wait_for_marker(path));
+        let created = marker.and_then(|marker| match marker.database.is_empty() {
             true => Ok(()),
             false => create_database(&marker),
         });

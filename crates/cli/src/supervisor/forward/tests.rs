@@ -1,3 +1,5 @@
+//! The forwarder with real sockets, and with instances that the tests appoint.
+
 use super::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
