@@ -12,7 +12,8 @@ use crate::clients::nodes::Nodes;
 use crate::clients::packages::{Client, PendingBuild, javascript, python_tools};
 use crate::drivers::{GO, GORM};
 use crate::task::{
-    TaskResult, build_sqlrep, exit_code, output_of, run_command, target_dir, temporary_directory,
+    TaskResult, build_sqlrep, exit_code, given_or_built, output_of, run_command, target_dir,
+    temporary_directory,
 };
 use crate::tree::Tree;
 use std::fs;
@@ -48,12 +49,10 @@ require github.com/pressly/goose/v3 v3.30.2
 /// Runs the cases of the tools that `words` name, or all cases.
 pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
     let (program, tools) = match *words {
-        ["--program", path, ref tools @ ..] => {
-            let program = fs::canonicalize(path).map_err(|error| format!("{path}: {error}"));
-            (program, tools)
-        }
-        _ => (build_sqlrep(&tree.root), words),
+        ["--program", path, ref tools @ ..] => (Some(path), tools),
+        _ => (None, words),
     };
+    let program = given_or_built(program, || build_sqlrep(&tree.root));
     let result = program.and_then(|program| run_tests(&tree.root, &program, tools));
     exit_code(
         "migrations",

@@ -18,7 +18,9 @@ mod packages;
 mod spatialite;
 
 use crate::clients::nodes::Nodes;
-use crate::task::{TaskResult, build_sqlrep, exit_code, output_of, temporary_directory};
+use crate::task::{
+    TaskResult, build_sqlrep, exit_code, given_or_built, output_of, temporary_directory,
+};
 use crate::tree::Tree;
 use sqlrep_launcher::clean_command;
 use std::ffi::OsStr;
@@ -68,10 +70,7 @@ fn test_applications(setup: &Setup) -> TaskResult<()> {
 
 impl Setup {
     fn new(root: &Path, program: Option<&str>) -> TaskResult<Self> {
-        let program = match program {
-            Some(path) => std::fs::canonicalize(path).map_err(|error| format!("{path}: {error}")),
-            None => build_sqlrep(root),
-        };
+        let program = given_or_built(program, || build_sqlrep(root));
         Ok(Self {
             root: root.to_owned(),
             program: program?,
