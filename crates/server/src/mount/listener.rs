@@ -126,7 +126,14 @@ impl Mounts {
     pub(crate) fn bind(options: &mut ServerOptions) -> Result<Self, ServerError> {
         let bind = |mount: &Mount| {
             mount.check(options)?;
-            Bound::new(mount).map_err(|error| mount.error(error))
+            Bound::new(mount).map_err(|error| match error.kind() {
+                // Many images run `chown -R` on their data directory.
+                io::ErrorKind::PermissionDenied => mount.error(format!(
+                    "{error}; the node's user needs write access to this directory; if the \
+                     application takes it over, run the node as the application's user"
+                )),
+                _ => mount.error(error),
+            })
         };
         Ok(Self {
             bound: options.mounts.iter().map(bind).collect::<Result<_, _>>()?,
