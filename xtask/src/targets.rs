@@ -49,15 +49,16 @@ pub(crate) const TARGETS: &[Target] = &[
         platform: "x86-64 Linux, static",
         release: Some(Release::Static),
         test: Some(Test::Run),
-        status: "**Run:** the README's demonstration, most quick end-to-end tests, applications \
-                 on glibc and on musl, and the Kubernetes scenario.",
+        status: "**Run:** the README's demonstration, most quick end-to-end tests, and \
+                 applications on glibc and on musl.",
     },
     Target {
         triple: "aarch64-unknown-linux-musl",
         platform: "64-bit ARM Linux, static",
         release: Some(Release::Static),
         test: Some(Test::Emulate),
-        status: "**Not run:** the suite that emulates a node has no result yet.",
+        status: "**Emulated:** one node under qemu, in a cluster with two x86-64 nodes, in both \
+                 modes. Emulation doesn't test ARM's weaker memory ordering.",
     },
     Target {
         triple: "aarch64-unknown-linux-gnu",
@@ -78,7 +79,7 @@ pub(crate) const TARGETS: &[Target] = &[
         platform: "FreeBSD",
         release: None,
         test: Some(Test::TypeCheck),
-        status: "**Not run:** only the crates nearest to the system have been type-checked.",
+        status: TYPE_CHECKED,
     },
     Target {
         triple: "x86_64-pc-windows-msvc",
