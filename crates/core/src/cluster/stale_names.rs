@@ -36,8 +36,7 @@ impl<M: StateMachine> Membership<M> {
         // A probe is a link too, so without this record two members would probe each other forever.
         let mut located = BTreeMap::new();
         loop {
-            self.state.ticker.next(ORIGIN_INTERVAL).await;
-            let members = self.named_members();
+            let members = self.named_members_after(ORIGIN_INTERVAL).await;
             located.retain(|node, _| members.contains_key(node));
             let mut searches = Vec::new();
             for (node, known) in &members {
@@ -55,8 +54,7 @@ impl<M: StateMachine> Membership<M> {
     /// that moves without connecting to this node. Runs until the member stops.
     pub(super) async fn return_to_names(self: Arc<Self>) {
         loop {
-            self.state.ticker.next(NAME_INTERVAL).await;
-            let members = self.named_members();
+            let members = self.named_members_after(NAME_INTERVAL).await;
             let mut probes = Vec::new();
             for (node, known) in &members {
                 if self.raft.shared.addresses.at(*node).is_some() {
@@ -65,6 +63,14 @@ impl<M: StateMachine> Membership<M> {
             }
             join_all(probes).await;
         }
+    }
+
+    /// Waits for the next check. A cluster without host names needs no timer for it.
+    async fn named_members_after(&self, interval: Duration) -> BTreeMap<NodeId, Peer> {
+        let mut changes = self.raft.changes();
+        while !self.raft.has_other_member_at(has_host_name) && changes.next().await {}
+        self.state.ticker.next(interval).await;
+        self.named_members()
     }
 
     /// Returns the other members that are registered under a host name.

@@ -104,6 +104,14 @@ impl<M: StateMachine> Raft<M> {
         leader.filter(|leader| *leader != self.node())
     }
 
+    /// Returns whether another member's address passes `test`, as of [`Self::changes`].
+    pub(crate) fn has_other_member_at(&self, test: fn(&str) -> bool) -> bool {
+        let metrics = self.openraft.server_metrics();
+        let members = metrics.borrow_watched().membership_config.clone();
+        let mut nodes = members.nodes();
+        nodes.any(|(id, peer)| node_id(*id) != self.node() && test(&peer.raft))
+    }
+
     /// Returns this node's vote.
     pub(crate) fn vote(&self) -> Vote {
         vote_out(&self.openraft.server_metrics().borrow_watched().vote)
