@@ -79,7 +79,7 @@ pub(crate) const TARGETS: &[Target] = &[
         platform: "FreeBSD",
         release: None,
         test: Some(Test::TypeCheck),
-        status: TYPE_CHECKED,
+        status: "**Not run:** only the crates nearest to the system have been type-checked.",
     },
     Target {
         triple: "x86_64-pc-windows-msvc",
