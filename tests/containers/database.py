@@ -26,6 +26,9 @@ def upgrade(release: Release) -> None:
     with release.client("sqlrep", release.set).writing():
         release.upgrade(image=release.options.image)
     assert security() == before
+    with release.client("sqlrep", release.set).writing() as writes:
+        release.upgrade(podAnnotations={"restarted": "once"})
+    writes.check_none_refused()
     release.uninstall()
 
 

@@ -92,9 +92,8 @@ volumeMounts:
 {{- if and $app.port (not $app.readinessProbe) }}
 readinessProbe: {tcpSocket: {port: app}, periodSeconds: 2}
 {{- end }}
-{{- if and $app.port (not $app.lifecycle) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
-# Connections still arrive until every machine has removed the pod from the Service.
-lifecycle: {preStop: {sleep: {seconds: 3}}}
+{{- if and $app.port (not $app.lifecycle) }}
+{{ include "sqlrep.linger" . }}
 {{- end }}
 {{- end }}
 {{- end -}}

@@ -26,3 +26,10 @@
 {{- define "sqlrep.unprivileged" -}}
 {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
 {{- end -}}
+
+{{/* Connections still arrive until every machine has removed a stopping pod from the Service. */}}
+{{- define "sqlrep.linger" -}}
+{{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}
+lifecycle: {preStop: {sleep: {seconds: 3}}}
+{{- end -}}
+{{- end -}}

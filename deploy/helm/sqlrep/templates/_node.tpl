@@ -101,6 +101,9 @@ args:
 ports:
   - {name: http, containerPort: 4001}
   - {name: raft, containerPort: 4002}
+{{- if not $app.enabled }}
+{{ include "sqlrep.linger" . }}
+{{- end }}
 # A node serves no HTTP until it has opened its data. A restart would only repeat that
 # work, so the threshold is practically unlimited. An application starts after this probe.
 startupProbe:
