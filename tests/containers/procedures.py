@@ -49,6 +49,8 @@ def run_command(program: str, app: list[str], node: list[str]) -> None:
         run(*app, "/opt/sqlrep/sqlrep", "run", "--", *command, stdin="y\n")
         query = "SELECT uri FROM threads"
     assert email in run(*node, "/sqlrep", "shell", "-c", query)
+    assert query.split()[-1] in run(*node, "/sqlrep", "shell", "-c", ".tables")
+    assert "aren't replicated" not in run(*node, "/sqlrep", "status")
 
 
 def admin(release: Release) -> None:

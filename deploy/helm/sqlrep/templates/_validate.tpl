@@ -75,6 +75,21 @@ count. Nor does the last pod, which Kubernetes replaces first, and at which a fa
 {{- if has (int $app.port) (list 4001 4002 4080) -}}
   {{- fail "sqlrep uses the ports 4001, 4002 and 4080; give the application another app.port" -}}
 {{- end -}}
+{{- range $app.databases -}}
+  {{- if not (regexMatch `^(/[-\w.@+]+){2,}$` .) -}}
+    {{- $expected := "a file in a directory, such as /data/notes.db, with letters, digits and -_.@+" -}}
+    {{- fail (printf "invalid path %q in app.databases: expected %s" . $expected) -}}
+  {{- end -}}
+{{- end -}}
+{{- $program := first $app.command -}}
+{{- if and $app.workingDir (contains "/" $program) (not (isAbs $program)) -}}
+  {{- $program = print $app.workingDir "/" $program | clean -}}
+{{- end -}}
+{{- range $directory, $_ := $app.directories -}}
+  {{- if eq (dir $program) $directory -}}
+    {{- fail (printf "the chart would hide %s; give app.databases a directory without code" $program) -}}
+  {{- end -}}
+{{- end -}}
 {{- if ne (len $app.names) (len (uniq $app.names)) -}}
   {{- fail "the files in app.databases need different names, which identify their databases" -}}
 {{- end -}}
