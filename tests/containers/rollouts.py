@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from commands import run, until
 from programs import IMAGES, PROGRAMS
-from release import WAIT, Release, app_status
+from release import Release, app_status
 
 
 def install(release: Release) -> None:
@@ -59,7 +59,8 @@ def _break_and_roll_back(release: Release, app: object, is_broken: Callable[[], 
         endpoints = [endpoint for it in slices["items"] for endpoint in it["endpoints"]]
         assert [endpoint["conditions"]["ready"] for endpoint in endpoints] == [True] * 3
         assert release.may_upgrade(), "the chart's check prevents a correction"
-        release.helm("rollback", *WAIT)
+        release.helm("rollback")
+        release.kubectl("rollout", "status", f"statefulset/{release.set}", "--timeout=5m")
         release.settle()
 
 
