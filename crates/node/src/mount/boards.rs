@@ -31,7 +31,7 @@ use std::io;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Interval at which the outdated pins of idle connections are dropped.
@@ -87,6 +87,8 @@ struct State {
 pub(super) struct Boards {
     store: Arc<Store>,
     state: Mutex<State>,
+    /// Notified whenever [`State::is_unused`] may have become false.
+    used: Notify,
 }
 
 fn identity(pin: &Pin) -> (u64, Checksum) {
@@ -148,6 +150,14 @@ impl State {
         if is_written { counter } else { 0 }
     }
 
+    /// Returns whether a change of the database would leave nothing to invalidate or to sweep.
+    fn is_unused(&self) -> bool {
+        let is_clear = |board: &Board| {
+            board.written == Some([0; 2]) && board.slots.values().all(Option::is_none)
+        };
+        self.current.is_none() && self.boards.values().all(is_clear)
+    }
+
     fn slot(&mut self, board: BoardId, slot: u32) -> Option<&mut Option<Arc<Pin>>> {
         self.boards.get_mut(&board)?.slots.get_mut(&slot)
     }
@@ -155,8 +165,8 @@ impl State {
 
 impl Boards {
     pub(super) fn new(store: Arc<Store>) -> Self {
-        let state = Mutex::default();
-        Self { store, state }
+        let (state, used) = (Mutex::default(), Notify::new());
+        Self { store, state, used }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -195,11 +205,26 @@ impl Boards {
         (self.state().boards.get(&board)).is_some_and(|board| !is_idle(&*board.file, slot))
     }
 
+    /// Waits until a client may depend on the board.
+    async fn wait_until_used(&self) {
+        // Created first, so that it receives a notification that follows the check.
+        let used = self.used.notified();
+        if self.state().is_unused() {
+            used.await;
+        }
+    }
+
+    fn pin_and_follow(&self, state: &mut State) -> Pin {
+        let pin = self.store.pin(PinKind::Sql);
+        state.follow(&pin);
+        self.used.notify_waiters();
+        pin
+    }
+
     /// Pins the newest state, and returns the counter that stands for it.
     pub(super) fn pin_newest(&self) -> (Arc<Pin>, u64) {
         let mut state = self.state();
-        let pin = self.store.pin(PinKind::Sql);
-        state.follow(&pin);
+        let pin = self.pin_and_follow(&mut state);
         (Arc::new(pin), state.write_counters())
     }
 
@@ -211,8 +236,7 @@ impl Boards {
         applied: Option<EntryId>,
     ) -> (Arc<Pin>, u64) {
         let mut state = self.state();
-        let pin = self.store.pin(PinKind::Sql);
-        state.follow(&pin);
+        let pin = self.pin_and_follow(&mut state);
         let position = pin.end().position.map(|position| EntryId {
             term: Term(position.term),
             index: LogIndex(position.index),
@@ -294,6 +318,7 @@ impl Boards {
     pub(super) fn set_slot_pin(&self, board: BoardId, slot: u32, pin: Option<Arc<Pin>>) {
         if let Some(kept) = self.state().slot(board, slot) {
             *kept = pin;
+            self.used.notify_waiters();
         }
     }
 
@@ -337,8 +362,12 @@ pub(super) async fn maintain(
 
 async fn follow_changes(member: &Member, boards: &Boards, board: BoardId) {
     let mut applied = member.applied();
-    let mut sweep_at = None;
+    let mut sweep_at: Option<Instant> = None;
     loop {
+        // Otherwise every entry would wake the client threads of a node that nobody reads from.
+        if sweep_at.is_none() {
+            boards.wait_until_used().await;
+        }
         tokio::select! {
             biased;
             () = sleep_until(sweep_at.unwrap_or_else(Instant::now)), if sweep_at.is_some() => {
