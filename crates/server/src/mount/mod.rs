@@ -22,6 +22,8 @@ mod platform;
 mod reads;
 #[cfg(target_os = "linux")]
 mod shared_memory;
+#[cfg(target_os = "linux")]
+mod socket;
 mod unreplicated;
 mod usage;
 mod watcher;

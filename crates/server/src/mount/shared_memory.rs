@@ -4,6 +4,7 @@
 //! descriptor accompanies the first response on each connection. A client that doesn't expect the
 //! descriptor never sees it.
 
+use super::socket::Socket;
 use rustix::fs::{FallocateFlags, MemfdFlags, Mode, SealFlags};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::{Resource, getrlimit};
@@ -15,8 +16,8 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::FileExt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 
 const HUGE_PAGE: usize = 2 << 20;
@@ -47,7 +48,8 @@ impl SharedMemory {
         })
     }
 
-    fn send_with(&self, stream: &UnixStream, bytes: &[u8]) -> io::Result<usize> {
+    fn send_with(&self, socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
+        let stream = socket.descriptor()?;
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let descriptors = [self.read_only.as_fd()];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -85,12 +87,13 @@ impl Drop for SharedMemory {
 
 /// A connection whose first write also sends the descriptor of the memory.
 pub(super) struct SharingStream {
-    stream: UnixStream,
+    stream: Socket,
     unsent: Option<Arc<SharedMemory>>,
 }
 
 impl SharingStream {
     pub(super) const fn new(stream: UnixStream, unsent: Option<Arc<SharedMemory>>) -> Self {
+        let stream = Socket::Duplex(stream);
         Self { stream, unsent }
     }
 }
@@ -112,11 +115,9 @@ impl AsyncWrite for SharingStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let Self { stream, unsent } = self.get_mut();
-        if unsent.is_some() {
-            ready!(stream.poll_write_ready(context))?;
-        }
+        // The socket's buffer is still empty, so this write needn't wait.
         if let Some(memory) = unsent.take() {
-            match stream.try_io(Interest::WRITABLE, || memory.send_with(stream, bytes)) {
+            match memory.send_with(stream, bytes) {
                 Ok(sent) => return Poll::Ready(Ok(sent)),
                 // The client works without the cache, and a broken connection fails again below.
                 Err(error) => tracing::debug!(%error, "failed to send the shared cache"),

@@ -112,6 +112,8 @@ impl Directory {
             first_request::respond(&mut stream, &response).await,
             service,
         ) {
+            #[cfg(target_os = "linux")]
+            let stream = crate::mount::socket::Socket::Duplex(stream);
             service.serve(stream).await;
         }
     }
