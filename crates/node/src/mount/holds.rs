@@ -394,7 +394,10 @@ impl HoldService {
         chain: Vec<PendingCommit>,
         next: Option<(HoldId, String)>,
     ) -> Result<(EntryId, usize), WriteError> {
-        let writer = self.holds.remove(id).and_then(|hold| hold.writer);
+        // The claim's keeper has just been aborted. Aborting this task in the same step would make
+        // tokio wake another thread for it.
+        let (writer, _task) = (self.holds.remove(id).map(|hold| (hold.writer, hold.task)))
+            .ok_or(WriteError::NotDone)?;
         let mut writer = writer.ok_or(WriteError::NotDone)?;
         if let Some((next, client)) = next {
             self.start_hold(database, next, client, true);
