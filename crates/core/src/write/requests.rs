@@ -23,26 +23,26 @@ pub(crate) type ResponseOf<M> = QueueResponse<KeyedOf<M>, <M as StateMachine>::R
 pub(crate) type CommitJob<M> =
     Box<dyn FnOnce(&mut <M as StateMachine>::Epoch) -> Step<<M as StateMachine>::Reply> + Send>;
 pub(crate) type Follower<M> = (CommitJob<M>, Waiting<M>);
-type ProposedOf<M> = Proposed<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
 
 /// A request to commit, from an interactive transaction to the proposer.
 pub(crate) struct CommitCall<M: StateMachine> {
     /// The changes to propose, or `None` to commit the transaction that is open in the epoch.
     pub(super) job: Option<CommitJob<M>>,
-    pub(super) key: Option<Key>,
+    /// The commit's outcome goes to this client, which is dropped if nothing is proposed.
+    pub(super) client: Waiting<M>,
     /// Further changes for the same entry. Each is made only if the previous ones were.
     pub(super) followers: Vec<Follower<M>>,
     /// Kept until Raft has the whole commit, or never will.
     pub(super) guards: Vec<tokio::sync::OwnedRwLockReadGuard<()>>,
-    pub(super) to: oneshot::Sender<Result<ProposedOf<M>, WriteError>>,
+    pub(super) to: oneshot::Sender<Result<Proposed<M::Reply>, WriteError>>,
 }
 
 /// The immediate result of a commit.
-pub(crate) enum Proposed<Q, R> {
+pub(crate) enum Proposed<R> {
     /// The commit failed, and the transaction is still open.
     Open(R),
-    /// The commit is being proposed, and its outcome arrives on this channel.
-    InFlight(oneshot::Receiver<QueueResponse<Keyed<Q>, R>>),
+    /// The commit is being proposed.
+    InFlight,
 }
 
 /// The handles that a client receives with exclusive use of the writer.

@@ -436,29 +436,31 @@ impl<M: StateMachine> Reserved<M> {
         let _pending = writes.pending.enter().ok_or(WriteError::Stopped)?;
         let deadline = after(Instant::now(), wait_max);
         let (to, response) = oneshot::channel();
+        let (client, mut outcome) = oneshot::channel();
         let call = CommitCall {
             job,
-            key,
+            client: (client, key),
             followers,
             guards: std::mem::take(&mut self.guards),
             to,
         };
         // If the proposer no longer accepts calls, report why the reservation ended.
-        let proposed = match self.grant.commits.send(call).await {
-            Ok(()) => response.await.ok(),
-            Err(_) => None,
-        };
-        let outcome = match proposed {
-            None => return Err(self.lost().await),
-            Some(Err(error)) => return Err(error),
-            Some(Ok(Proposed::Open(reply))) => return Ok(CommitOutcome::Open(reply)),
-            Some(Ok(Proposed::InFlight(outcome))) => outcome,
-        };
+        if self.grant.commits.send(call).await.is_err() {
+            return Err(self.lost().await);
+        }
+        // The response precedes the outcome, so waiting in this order wakes the task only once.
+        let early = timeout_at(deadline, &mut outcome).await;
+        match response.await {
+            Err(_) => return Err(self.lost().await),
+            Ok(Err(error)) => return Err(error),
+            Ok(Ok(Proposed::Open(reply))) => return Ok(CommitOutcome::Open(reply)),
+            Ok(Ok(Proposed::InFlight)) => {}
+        }
         let unknown = |cause: &str| {
             let cause = cause.to_owned();
             Err(WriteError::Unknown { cause })
         };
-        match timeout_at(deadline, outcome).await {
+        match early.or_else(|_| outcome.try_recv().map(Ok)) {
             Ok(Ok(QueueResponse::Outcome(done))) => {
                 let done = writes.withhold_until_confirmed(done?, deadline).await?;
                 Ok(CommitOutcome::Done(writes.own(done)))

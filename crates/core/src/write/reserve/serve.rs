@@ -15,7 +15,7 @@ use crate::{
 };
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 /// A transaction that holds the writer for this long is logged. The message is repeated at
@@ -148,14 +148,13 @@ impl<M: StateMachine> Proposer<M> {
         loop {
             let CommitCall {
                 job,
-                key,
+                client,
                 followers,
                 // They must outlive `propose_group` (safety rule 50: singletons).
                 guards: _guards,
                 to,
             } = self.next_commit(group, reservation).await?;
-            let (client, outcome) = oneshot::channel();
-            let closed = self.close(group, job, (client, key), followers).await;
+            let closed = self.close(group, job, client, followers).await;
             if !matches!(closed, Ok(Closed::Open(_))) {
                 reservation.revocation.revoke();
                 self.queue.release(reservation.number);
@@ -168,12 +167,12 @@ impl<M: StateMachine> Proposer<M> {
                 }
                 Ok(Closed::Open(reply)) => drop(to.send(Ok(Proposed::Open(reply)))),
                 Ok(Closed::Deferred(commit)) => {
-                    to.send(Ok(Proposed::InFlight(outcome))).ok();
+                    to.send(Ok(Proposed::InFlight)).ok();
                     group.add(commit);
                     return Ok(());
                 }
                 Ok(Closed::Sealed(sealed)) => {
-                    to.send(Ok(Proposed::InFlight(outcome))).ok();
+                    to.send(Ok(Proposed::InFlight)).ok();
                     self.propose_group(group, Some(sealed)).await;
                     return Ok(());
                 }
