@@ -1,7 +1,8 @@
 //! Interactive transactions with exclusive use of the writer.
 
 use super::*;
-use sqlrep_core::{CommitOutcome, Reserved, StepOutcome};
+use futures_util::FutureExt;
+use sqlrep_core::{CommitOutcome, ReserveOptions, Reserved, StepOutcome};
 use tokio::task::JoinHandle;
 
 async fn reserve(node: &Node) -> Reserved<List> {
@@ -117,6 +118,54 @@ async fn a_transfer_ends_a_transaction() {
     let late = leader.member.reserve(None, SECOND).await.err();
     assert!(matches!(late, Some(WriteError::NotLeader { .. })));
     assert_eq!(cluster.agreed(1).await, ["b"]);
+}
+
+/// Commits `line` as a mount does, and obtains the writer again before any other task has run.
+async fn take_standing_grant(node: &Node, line: &str) -> Reserved<List> {
+    let mut options = ReserveOptions::new(5 * SECOND);
+    (options.interactive, options.trusts_lease) = (false, true);
+    let first = node.member.reserve_with(options.clone()).await.unwrap();
+    commit_line(first, line).await.unwrap();
+    let taken = node.member.reserve_with(options).now_or_never();
+    taken.expect("the grant needs no other task").unwrap()
+}
+
+async fn commit_line(mut reserved: Reserved<List>, line: &str) -> Result<(), WriteError> {
+    let request = ListRequest::Push(line.to_owned());
+    reserved
+        .commit_request(request, None, 5 * SECOND)
+        .await
+        .map(drop)
+}
+
+/// Rules 20 and 41 also hold for a transaction that the proposer hasn't noticed yet.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(
+    not(any(target_os = "linux", target_os = "macos")),
+    ignore = "needs the leader's lease"
+)]
+async fn standing_grant_excludes_other_writes_and_ends_with_a_transfer() {
+    let cluster = Cluster::form(3, Style::Page).await;
+    let leader = cluster.leader().await;
+    let held = take_standing_grant(leader, "a").await;
+    commit_line(held, "b").await.unwrap();
+
+    let held = take_standing_grant(leader, "c").await;
+    let waits = queued_write(leader, "e").await;
+    tokio::time::sleep(SECOND).await;
+    commit_line(held, "d").await.unwrap();
+    waits.await.unwrap().unwrap();
+
+    let held = take_standing_grant(leader, "f").await;
+    tokio::time::sleep(SECOND).await;
+    commit_line(held, "g").await.unwrap();
+    drop(take_standing_grant(leader, "h").await);
+
+    let held = take_standing_grant(leader, "i").await;
+    leader.member.transfer(None, 5 * SECOND).await.unwrap();
+    let why = commit_line(held, "lost").await.unwrap_err();
+    assert!(matches!(why, WriteError::NotLeader { .. }), "{why}");
+    assert_eq!(cluster.agreed(9).await.concat(), "abcdefghi");
 }
 
 /// Rule 25: a transaction sees no uncommitted state and runs under no expired leadership. Without a

@@ -37,6 +37,14 @@ pub(crate) struct Exclusive<G> {
     pub to: oneshot::Sender<Result<G, WriteError>>,
 }
 
+/// A request that has obtained the writer.
+pub(crate) struct Granted {
+    /// The argument for [`Queue::release`].
+    pub number: u64,
+    pub request: ExclusiveRequest,
+    pub since: Instant,
+}
+
 /// A handle to a queued request for exclusive use of the writer.
 pub(crate) struct ExclusiveTicket<'a, Q, R, G> {
     position: Position<'a, Q, R, G>,
@@ -120,14 +128,23 @@ impl<Q, R, G> Queue<Q, R, G> {
         let Waiting::Exclusive(exclusive) = state.remove(number)? else {
             unreachable!("the item was just found to be a request for exclusive use");
         };
+        self.record_holder(&mut state, number, &exclusive.request);
+        Some((number, exclusive))
+    }
+
+    pub(super) fn record_holder(
+        &self,
+        state: &mut State<Q, R, G>,
+        number: u64,
+        request: &ExclusiveRequest,
+    ) {
         state.holder = Some(Holder {
             number,
-            client: exclusive.request.client.clone(),
+            client: request.client.clone(),
             since: Instant::now(),
         });
         // Update the count under the lock, as in `take_batch`.
         self.out.send_modify(|out| *out += 1);
-        Some((number, exclusive))
     }
 
     /// Records that the transaction `number` no longer blocks other writes. Both the proposer and

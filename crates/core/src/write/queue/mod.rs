@@ -10,16 +10,18 @@
 //! that reclaims the writer after a change of the leader goes to the front.
 
 mod exclusive;
+mod standing;
 #[cfg(test)]
 mod tests;
 
 pub use exclusive::WriterHolder;
-pub(crate) use exclusive::{Exclusive, ExclusiveRequest};
+pub(crate) use exclusive::{Exclusive, ExclusiveRequest, Granted};
 
 use crate::deadline::after;
 use crate::state::{Client, QueueResponse};
 use crate::{Settings, Term, WriteError};
 use exclusive::Holder;
+use standing::Standing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -67,6 +69,7 @@ struct State<Q, R, G> {
     exclusive: BTreeSet<u64>,
     /// The transaction that has exclusive use of the writer.
     holder: Option<Holder>,
+    standing: Standing<G>,
     /// Number of items that have been queued.
     count: u64,
     bytes: usize,
@@ -109,6 +112,7 @@ impl<Q, R, G> Queue<Q, R, G> {
             waiting: BTreeMap::new(),
             exclusive: BTreeSet::new(),
             holder: None,
+            standing: Standing::Absent,
             count: 0,
             bytes: 0,
             reclaim_time: Duration::ZERO,

@@ -145,6 +145,41 @@ async fn exclusive_request_is_served_in_arrival_order() {
     assert_eq!(requests(queue.take_batch(10, 100)), [2]);
 }
 
+/// Rules 20 and 41: a standing grant has one taker, who overtakes neither a request nor a pause.
+#[test]
+fn standing_grant_is_taken_once_and_only_from_an_idle_queue() {
+    let queue = queue(10, 1000);
+    let take = || queue.take_standing(&on(None), |grant| *grant != "outdated");
+    queue.leave_standing("outdated");
+    assert!(take().is_none() && queue.withdraw_standing().is_none());
+    queue.leave_standing("withdrawn");
+    assert!(queue.withdraw_standing().is_none() && take().is_none());
+
+    queue.leave_standing("free");
+    let earlier = queue.push(1, 1);
+    assert_eq!(take(), None);
+    drop(earlier);
+    let pause = queue.pause();
+    assert_eq!(take(), None);
+    drop(pause);
+    let (number, _) = take().unwrap();
+    assert_eq!(take(), None);
+    assert!(
+        queue
+            .push_exclusive(on(None))
+            .unwrap()
+            .follows_transaction()
+    );
+    assert_eq!(*queue.out.borrow(), 1, "a pause waits for the taker");
+    assert_eq!(queue.withdraw_standing().unwrap().number, number);
+    queue.release(number);
+    assert_eq!(queue.holder(), None);
+
+    queue.leave_standing("free");
+    queue.close(&WriteError::Stopped);
+    assert_eq!(take(), None);
+}
+
 /// A busy timeout counts only against transactions, so it never fails a write that merely waits for
 /// group commit.
 #[tokio::test(start_paused = true)]

@@ -78,6 +78,14 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
+    /// Like [`acquire_slot`](Self::acquire_slot), but returns false instead of waiting.
+    pub(super) fn try_acquire_slot(&mut self) -> bool {
+        if self.slot.is_none() {
+            self.slot = self.slots.clone().try_acquire_owned().ok();
+        }
+        self.slot.is_some()
+    }
+
     pub(super) fn add(&mut self, commit: CommitOf<M>) {
         self.commits.push(commit);
         self.due.get_or_insert_with(|| Instant::now() + DELAY_MAX);

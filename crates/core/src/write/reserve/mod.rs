@@ -168,18 +168,24 @@ impl<M: StateMachine> Writes<M> {
         let writer = self.writers.get(binding.id).await?;
         writer.database.in_flight.commit_delay.record_request();
         let pipelined = options.pipelined && options.interactive;
-        let ticket = writer.queue.push_exclusive(ExclusiveRequest {
+        let request = ExclusiveRequest {
             base: options.base,
             interactive: options.interactive,
             pipelined,
             grace: options.grace,
             reclaims: options.reclaims,
             client: options.client,
-        })?;
-        if ticket.follows_transaction() {
-            on_busy();
-        }
-        let granted = ticket.granted(since, deadline, options.busy_max).await;
+        };
+        let granted = match self.take_standing(&writer, &request) {
+            Some(grant) => Ok(grant),
+            None => {
+                let ticket = writer.queue.push_exclusive(request)?;
+                if ticket.follows_transaction() {
+                    on_busy();
+                }
+                ticket.granted(since, deadline, options.busy_max).await
+            }
+        };
         let mut reserved = Reserved {
             grant: granted.map_err(|error| self.unproposed(error))?,
             writes: self.clone(),
@@ -193,6 +199,19 @@ impl<M: StateMachine> Writes<M> {
             self.unproposed(WriteError::Expired { waited })
         })??;
         Ok(reserved)
+    }
+
+    /// Takes the standing grant, unless the proposer would do more than grant the writer: begin the
+    /// transaction or an epoch, wait for a quorum, or react to a full disk.
+    fn take_standing(&self, writer: &Writer<M>, request: &ExclusiveRequest) -> Option<Grant<M>> {
+        let epochs = &writer.database.epochs;
+        if request.interactive || epochs.is_forbidden() || self.state.lacks_space() {
+            return None;
+        }
+        let term = self.raft.leased()?;
+        let epoch = epochs.current().filter(|epoch| epoch.term == term)?;
+        let (number, grant) = (writer.queue).take_standing(request, |it| it.epoch == epoch)?;
+        Some(Grant { number, ..grant })
     }
 }
 

@@ -6,7 +6,7 @@ use crate::state::in_flight::Claims;
 use crate::state::keys::KeyOutcome;
 use crate::state::{Key, epochs};
 use crate::write::proposer::Proposer;
-use crate::write::queue::{Exclusive, ExclusiveRequest};
+use crate::write::queue::{Exclusive, ExclusiveRequest, Granted};
 use crate::write::requests::{
     CommitCall, CommitJob, Follower, Grant, Proposed, Revocation, Waiting,
 };
@@ -22,6 +22,10 @@ use tokio::time::Instant;
 /// doubling intervals.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 
+/// Time for which a grant stands. The proposer may not notice its taker any sooner, so this must be
+/// less than [`LOG_AFTER`].
+const STANDING_TIME: Duration = Duration::from_millis(100);
+
 type Begun = Result<Option<Arc<dyn Interrupt>>, WriteError>;
 
 /// The result of a step, and the reason why the epoch ended, if it did.
@@ -36,11 +40,29 @@ enum Closed<M: StateMachine> {
     Sealed(SealedOf<M>),
 }
 
+/// The proposer's end of a [`Grant`].
+struct Grantor<M: StateMachine> {
+    commits: mpsc::Receiver<CommitCall<M>>,
+    /// The commit that has shown that a standing grant was taken.
+    received: Option<CommitCall<M>>,
+    revocation: Arc<Revocation>,
+    over: watch::Sender<Option<WriteError>>,
+}
+
+impl<M: StateMachine> Grantor<M> {
+    /// Waits for the client's next commit. This method is cancel safe.
+    async fn receive(&mut self) -> Option<CommitCall<M>> {
+        match self.received.take() {
+            None => self.commits.recv().await,
+            call => call,
+        }
+    }
+}
+
 /// The proposer's state for the transaction that holds the writer.
 struct Reservation<M: StateMachine> {
     number: u64,
-    commits: mpsc::Receiver<CommitCall<M>>,
-    revocation: Arc<Revocation>,
+    grantor: Grantor<M>,
     since: Instant,
     grace: Duration,
     /// The duration after which the transaction is logged next.
@@ -48,7 +70,8 @@ struct Reservation<M: StateMachine> {
 }
 
 impl<M: StateMachine> Proposer<M> {
-    /// Serves the transaction `first`, and then the transactions that share its log entry.
+    /// Serves the transaction `first`, and then the transactions that share its log entry or take
+    /// a standing grant.
     pub(crate) async fn run_reservations(
         &mut self,
         slots: &Arc<Semaphore>,
@@ -57,6 +80,7 @@ impl<M: StateMachine> Proposer<M> {
         first: (u64, Exclusive<Grant<M>>),
     ) {
         let mut group = Group::new(slots, slot, epoch);
+        let may_stand = !first.1.request.interactive;
         let mut next = Some(first);
         while let Some((number, exclusive)) = next.take() {
             self.run_reservation(&mut group, number, exclusive).await;
@@ -70,10 +94,66 @@ impl<M: StateMachine> Proposer<M> {
             }
             self.queue.mark_submitted();
         }
+        while may_stand && let Some((granted, grantor)) = self.leave_grant(&mut group).await {
+            let number = granted.number;
+            self.serve_until_end(&mut group, granted, grantor).await;
+            self.queue.release(number);
+            if !group.is_empty() {
+                let sealed = self.seal_group(epoch).await;
+                self.propose_group(&mut group, sealed).await;
+            }
+            self.queue.mark_submitted();
+        }
     }
 
-    /// Grants one client exclusive use of the epoch until its transaction ends, and then rolls back
-    /// any uncommitted changes.
+    /// Leaves a standing grant until the proposer has something to do, and returns its taker. The
+    /// grant's base stays the newest state, because nothing is proposed in the meantime.
+    async fn leave_grant(&self, group: &mut Group<M>) -> Option<(Granted, Grantor<M>)> {
+        if self.queue.len() > 0 || !group.try_acquire_slot() {
+            return None;
+        }
+        let epoch = group.epoch;
+        // The taker fills in the number.
+        let (grant, mut grantor) = self.new_grant(epoch, 0, Revocation::new(None));
+        self.queue.leave_standing(grant);
+        tokio::select! {
+            biased;
+            call = grantor.commits.recv() => grantor.received = call,
+            () = self.queue.wait_while_idle() => {}
+            () = self.raft.wait_for_leadership_loss(epoch.term) => {}
+            () = self.database.epochs.wait_until_dropped(epoch) => {}
+            () = tokio::time::sleep(STANDING_TIME.min(self.writers.idle_max())) => {}
+        }
+        Some((self.queue.withdraw_standing()?, grantor))
+    }
+
+    fn new_grant(
+        &self,
+        epoch: EpochId,
+        number: u64,
+        revocation: Arc<Revocation>,
+    ) -> (Grant<M>, Grantor<M>) {
+        let (commits_sender, commits) = mpsc::channel(1);
+        let (over, over_receiver) = watch::channel(None);
+        let grant = Grant {
+            commits: commits_sender,
+            revocation: revocation.clone(),
+            over: over_receiver,
+            epoch,
+            number,
+            base: self.database.in_flight.after_newest(),
+            confirmations: self.writers.confirmations.clone(),
+        };
+        let grantor = Grantor {
+            commits,
+            received: None,
+            revocation,
+            over,
+        };
+        (grant, grantor)
+    }
+
+    /// Grants one client exclusive use of the epoch until its transaction ends.
     async fn run_reservation(
         &mut self,
         group: &mut Group<M>,
@@ -91,22 +171,28 @@ impl<M: StateMachine> Proposer<M> {
                 return drop(to.send(Err(error)));
             }
         };
-        let (commits_sender, commits) = mpsc::channel(1);
-        let (over, over_receiver) = watch::channel(None);
+        let (grant, grantor) = self.new_grant(epoch, number, revocation);
         // If the client has stopped waiting, the grant is dropped and `serve` returns immediately.
-        drop(to.send(Ok(Grant {
-            commits: commits_sender,
-            revocation: revocation.clone(),
-            over: over_receiver,
-            epoch,
+        drop(to.send(Ok(grant)));
+        let granted = Granted {
             number,
-            base: self.database.in_flight.after_newest(),
-            confirmations: self.writers.confirmations.clone(),
-        })));
+            request,
+            since,
+        };
+        self.serve_until_end(group, granted, grantor).await;
+    }
+
+    /// Serves a transaction that has the writer, and then rolls back any uncommitted changes.
+    async fn serve_until_end(
+        &mut self,
+        group: &mut Group<M>,
+        granted: Granted,
+        grantor: Grantor<M>,
+    ) {
+        let (epoch, request, since) = (group.epoch, granted.request, granted.since);
         let mut reservation = Reservation {
-            number,
-            commits,
-            revocation,
+            number: granted.number,
+            grantor,
             since,
             grace: request.grace,
             log_after: LOG_AFTER,
@@ -116,9 +202,10 @@ impl<M: StateMachine> Proposer<M> {
             let (client, held) = (&request.client, since.elapsed());
             tracing::info!(%client, ?held, "a long transaction released the writer");
         }
-        over.send_replace(Some(served.clone().err().unwrap_or(WriteError::NotDone)));
+        let reason = served.clone().err().unwrap_or(WriteError::NotDone);
+        reservation.grantor.over.send_replace(Some(reason));
         if served.is_err() {
-            reservation.revocation.abort();
+            reservation.grantor.revocation.abort();
             self.roll_back(epoch).await;
         }
     }
@@ -156,7 +243,7 @@ impl<M: StateMachine> Proposer<M> {
             } = self.next_commit(group, reservation).await?;
             let closed = self.close(group, job, client, followers).await;
             if !matches!(closed, Ok(Closed::Open(_))) {
-                reservation.revocation.revoke();
+                reservation.grantor.revocation.revoke();
                 self.queue.release(reservation.number);
             }
             // A commit is proposed even if its client has stopped waiting.
@@ -194,9 +281,9 @@ impl<M: StateMachine> Proposer<M> {
                 biased;
                 error = self.wait_for_abort(epoch, reservation.grace) => return Err(error),
                 // The channel closes when the client rolls back or a step ends the transaction.
-                call = reservation.commits.recv() => return call.ok_or(WriteError::NotDone),
+                call = reservation.grantor.receive() => return call.ok_or(WriteError::NotDone),
                 () = group.wait_until_due() => {
-                    self.propose_during(group, &reservation.revocation).await;
+                    self.propose_during(group, &reservation.grantor.revocation).await;
                 }
                 () = tokio::time::sleep_until(log_at) => {
                     reservation.log_after *= 2;
