@@ -15,7 +15,7 @@ use fuser::{
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 
 use crate::attributes::{Access, lifetime};
-use crate::dispatch::Dispatcher;
+use crate::dispatch::{Dispatcher, Waits};
 use crate::names::{Kind, Names, Node, file_name};
 use crate::open_views::{OpenViews, View, errno, lock};
 use crate::opener::{generation_of, process_of};
@@ -75,11 +75,23 @@ impl ViewFilesystem {
         action: impl FnOnce(&mut View, Kind) -> view::Result<T> + Send + 'static,
         done: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) {
+        self.dispatch(Waits::Rarely, node, action, done);
+    }
+
+    fn dispatch<T>(
+        &self,
+        waits: Waits,
+        node: Node,
+        action: impl FnOnce(&mut View, Kind) -> view::Result<T> + Send + 'static,
+        done: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) {
         let Node::File(view, kind) = node else {
             return done(Err(Errno::EPERM));
         };
         match self.views.get(view) {
-            Ok(open) => (self.dispatcher).run(move || done(open.with(|it| action(it, kind)))),
+            Ok(open) => {
+                (self.dispatcher).run(waits, move || done(open.with(|it| action(it, kind))))
+            }
             Err(errno) => done(Err(errno)),
         }
     }
@@ -100,7 +112,7 @@ impl ViewFilesystem {
             // SQLite compares its open file with its path, to see whether the file has moved.
             let (node, sizes, thread) =
                 (Node::File(parent, kind), self.sizes.clone(), request.pid());
-            return self.dispatcher.run(move || {
+            return self.dispatcher.run(Waits::Rarely, move || {
                 let size = sizes.report(view, thread);
                 done(Ok(access.attributes(node, size, SystemTime::now())));
             });
@@ -133,7 +145,7 @@ impl ViewFilesystem {
             return done(Err(Errno::EROFS));
         }
         let (sizes, names, views) = (self.sizes.clone(), self.names.clone(), self.views.clone());
-        self.dispatcher.run(move || {
+        self.dispatcher.run(Waits::Rarely, move || {
             let opening = Opening {
                 shape: sizes.known(),
                 is_read_only,
@@ -390,7 +402,7 @@ impl Filesystem for ViewFilesystem {
         reply.ok();
         if let Node::File(view, Kind::Database) = Node::of(inode) {
             let closed = self.views.remove(view);
-            self.dispatcher.run(move || drop(closed));
+            self.dispatcher.run(Waits::Rarely, move || drop(closed));
         }
     }
 
@@ -441,11 +453,15 @@ impl Filesystem for ViewFilesystem {
         let change = move |view: &mut View, kind| match kind {
             Kind::Index => view.lock_index(handle.0, start..=end, lock, Instant::now),
             Kind::Database => {
-                view.process = owner.0;
+                view.set_process(owner.0);
                 view.lock_database(start, lock)
             }
             _ => Err(view::unknown("a lock on a journal")),
         };
-        self.with_view(node, change, answer!(reply, () => reply.ok()));
+        let waits = match (node, lock) {
+            (Node::File(_, Kind::Index), Lock::Shared) => Waits::Often,
+            _ => Waits::Rarely,
+        };
+        self.dispatch(waits, node, change, answer!(reply, () => reply.ok()));
     }
 }

@@ -16,6 +16,9 @@ use crate::view::{Index, Result, available};
 /// The length of both copies of the header, the read marks and the locks.
 const HEAD_BYTES: usize = 136;
 
+/// The offset of read mark 1.
+const MARK: u64 = 104;
+
 /// The offsets of the read marks 2 to 4, in which all bits set mean that the mark is unused.
 const UNUSED_MARKS: std::ops::Range<usize> = 108..120;
 
@@ -90,6 +93,12 @@ impl Index for MappedIndex {
         let head = (self.backing.reset(change, state)).map_err(io::Error::other)?;
         let inode = Node::File(self.view, Kind::Index).inode();
         self.notifier.store(inode, 0, &head)
+    }
+
+    fn set_read_mark(&mut self, frames: u32) -> io::Result<()> {
+        // If the kernel evicts the mark, SQLite sets it again.
+        let inode = Node::File(self.view, Kind::Index).inode();
+        self.notifier.store(inode, MARK, &frames.to_ne_bytes())
     }
 
     fn header(&mut self) -> io::Result<IndexHeader> {

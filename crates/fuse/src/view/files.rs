@@ -1,6 +1,7 @@
 //! The meaning of reads and writes of a view's files.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use sqlrep_extension::Error;
 use sqlrep_extension::direct::Scratch;
@@ -9,6 +10,7 @@ use sqlrep_file_format::header::{
 };
 use sqlrep_pages_wire::State;
 
+use super::line::Phase;
 use super::wal::Commit;
 use super::{Index, Lock, Result, View, unknown};
 use crate::names::Kind;
@@ -41,6 +43,7 @@ impl<I: Index> View<I> {
     }
 
     pub(crate) fn read(&mut self, kind: Kind, offset: u64, length: usize) -> Result<Vec<u8>> {
+        self.blank = None;
         self.pages.note_read()?;
         if kind == Kind::Database {
             return self.read_database(offset, length);
@@ -165,8 +168,9 @@ impl<I: Index> View<I> {
         let mut data = vec![0; (skipped + length).next_multiple_of(page_size)];
         for (number, image) in (first..).zip(data.chunks_mut(page_size)) {
             // A retry that has waited for the writer would have requested it by now.
-            if number > 1 && self.held.is_reading && !self.held.is_writing {
-                self.pages.release();
+            let only_reads = number > 1 && self.held.is_reading && !self.held.is_writing;
+            if only_reads && self.pages.holds_writer() {
+                self.release_writer();
             }
             self.pages.read(number, image)?;
             if number == 1 {
@@ -236,7 +240,15 @@ impl<I: Index> View<I> {
             let frame = frames.next();
             frame.map(|it| self.wal.read_frame(it, image)).transpose()
         };
-        self.pages.commit(commit.size, next)?;
+        if self.pages.holds_writer() {
+            self.seat.lead(Phase::Committing);
+        }
+        let committed = self.pages.commit(commit.size, next);
+        self.seat.leave();
+        committed?;
+        if let Some(state) = self.pages.base() {
+            self.shared.committed.fetch_max(state.index, Relaxed);
+        }
         self.wal.confirm(commit);
         (self.cached, self.shape.pages) = (self.pages.base(), commit.size);
         (self.change, self.is_checkpointed) = (self.change.wrapping_add(1), false);

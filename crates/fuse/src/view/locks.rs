@@ -2,14 +2,14 @@
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use sqlrep_extension::Error;
-use sqlrep_pages_wire::Level;
+use sqlrep_pages_wire::{Level, State};
 
+use super::line::Phase;
 use super::{Index, Result, View, unknown};
-use crate::open_views::lock;
 
 pub(super) const WRITE: u64 = 120;
 pub(super) const CHECKPOINT: u64 = 121;
@@ -40,6 +40,8 @@ pub(super) struct Held {
     pub database: Lock,
     pub is_reading: bool,
     pub is_writing: bool,
+    /// Whether the transaction has requested the write lock.
+    is_writer: bool,
     is_checkpointing: bool,
     /// After a reset, SQLite releases its read lock and takes another one, for the same pin.
     is_relocking: bool,
@@ -134,7 +136,7 @@ impl<I: Index> View<I> {
 
     fn begin_read(&mut self, clock: fn() -> Instant) {
         if !self.keeps_transaction() {
-            self.begin(clock(), false);
+            self.begin(clock, false);
             if self.pages.holds_writer() {
                 // Without a cache, SQLite's reads show whether it needs the writer.
                 self.cached = None;
@@ -148,40 +150,63 @@ impl<I: Index> View<I> {
 
     /// Makes SQLite see the pinned state, and returns whether that took a reset.
     fn reset_unless_cached(&mut self) -> bool {
+        let size = |state: State| (state.pages, state.page_size);
+        if self.blank.take().map(size) == Some(size(self.shape)) {
+            self.cached = self.pages.base();
+        }
         let is_cached = self.cached.is_some_and(|it| it.has_same_pages(&self.shape));
         let needs_reset = !is_cached || self.has_failed || self.wal.committed() > KEPT_FRAMES_MAX;
         if needs_reset {
             self.reset();
-            self.cached = self.pages.base();
         }
+        self.cached = self.pages.base();
         needs_reset
     }
 
     fn end_read(&mut self) {
         if std::mem::take(&mut self.held.is_reading) && !self.keeps_transaction() {
             self.end();
+            self.reset_if_outdated();
         }
     }
 
-    fn begin(&mut self, now: Instant, is_writing: bool) {
+    /// Resets now if the next transaction would have to, which saves it two lock requests.
+    /// An idle view can't be reset, because SQLite may be reading the header.
+    fn reset_if_outdated(&mut self) {
+        let committed = self.shared.committed.load(Relaxed);
+        let is_outdated = self.cached.is_some_and(|it| it.index < committed);
+        let is_contended = self.held.is_writer && self.seat.is_behind();
+        if self.held.database == Lock::Shared && (is_outdated || is_contended) {
+            self.reset();
+            self.blank = Some(self.shape);
+        }
+    }
+
+    fn begin(&mut self, clock: fn() -> Instant, is_writing: bool) {
         self.end();
-        if let Err(error) = self.try_begin(now, is_writing) {
-            self.pages.end();
+        self.held.is_writer = false;
+        if let Err(error) = self.try_begin(clock, is_writing) {
+            self.end();
             self.fail(&error);
         }
     }
 
-    fn try_begin(&mut self, now: Instant, is_writing: bool) -> Result<()> {
+    fn try_begin(&mut self, clock: fn() -> Instant, is_writing: bool) -> Result<()> {
         self.check_enabled()?;
-        let patience = self.turn.patience(now, is_writing);
+        let patience = self.turn.patience(clock(), is_writing);
         self.pin(None)?;
-        // The waiting thread may have an interpreter's global lock, which the writer needs.
-        let is_own = lock(&self.shared.writing_process).upgrade().as_deref() == Some(&self.process);
-        if let Some(patience) = patience.filter(|_| !is_own) {
-            let is_granted = match self.pages.queue(patience) {
+        let start = clock();
+        if let Some(patience) = patience
+            && self.seat.wait(patience)
+        {
+            let is_granted = match self.pages.queue(patience.saturating_sub(clock() - start)) {
                 Err(Error::Busy) => false,
                 queued => queued.map(|()| true)?,
             };
+            match is_granted {
+                true => self.seat.lead(Phase::Working),
+                false => self.seat.leave(),
+            }
             // The first pin has satisfied the level, and the writer shouldn't wait for a quorum.
             self.pin(Some(Level::Local))?;
             self.turn.record_wait(is_granted, self.shape);
@@ -193,10 +218,10 @@ impl<I: Index> View<I> {
         // Builds with blocking locks take the write lock before the read lock.
         let is_first = !self.held.is_reading && !self.held.is_checkpointing;
         if is_first {
-            self.begin(clock(), true);
+            self.begin(clock, true);
         }
         if !self.held.is_checkpointing && !self.has_failed {
-            match self.pages.reserve() {
+            match self.reserve() {
                 Ok(()) => {}
                 Err(Error::Busy | Error::Outdated) => {
                     self.turn.record_refusal(clock(), self.pages.base());
@@ -211,11 +236,17 @@ impl<I: Index> View<I> {
         if is_first {
             self.reset_unless_cached();
         }
-        if self.pages.holds_writer() {
-            let process = self.writing_process.insert(Arc::new(self.process));
-            *lock(&self.shared.writing_process) = Arc::downgrade(process);
-        }
         self.held.is_writing = true;
+        Ok(())
+    }
+
+    fn reserve(&mut self) -> Result<()> {
+        self.held.is_writer = true;
+        if !self.pages.holds_writer() && self.seat.is_behind() {
+            return Err(Error::Busy);
+        }
+        self.pages.reserve()?;
+        self.seat.lead(Phase::Working);
         Ok(())
     }
 
@@ -223,11 +254,12 @@ impl<I: Index> View<I> {
         if !std::mem::take(&mut self.held.is_writing) {
             return;
         }
-        self.pages.release();
-        self.writing_process = None;
+        self.release_writer();
         if let Err(error) = self.wal.discard().and_then(|()| self.compare_with_index()) {
             self.fail(&error);
             self.cached = None;
+        } else if let Err(error) = self.index.set_read_mark(self.wal.committed()) {
+            tracing::debug!(%error, "failed to set a read mark, so SQLite sets it");
         }
         if !self.held.is_reading {
             self.end();

@@ -12,6 +12,7 @@
 //! - A request that isn't understood fails.
 
 mod files;
+mod line;
 mod locks;
 #[cfg(test)]
 mod tests;
@@ -19,8 +20,9 @@ mod turn;
 mod wal;
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, Once, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, Once};
+use std::time::Instant;
 
 use sqlrep_extension::Error;
 use sqlrep_extension::direct::{Connection, Scratch};
@@ -28,6 +30,7 @@ use sqlrep_file_format::wal_index::IndexHeader;
 use sqlrep_pages_wire::{Level, Marker, State};
 
 pub(crate) use files::{available, bytes};
+use line::{Line, Seat};
 pub(crate) use locks::Lock;
 use turn::Turn;
 use wal::Wal;
@@ -38,6 +41,9 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 pub(crate) trait Index {
     /// Replaces the header with that of an empty WAL. `change` increases with every call.
     fn reset(&mut self, change: u32, state: &State) -> io::Result<()>;
+
+    /// Sets a read mark, for which SQLite's next transaction would otherwise take another lock.
+    fn set_read_mark(&mut self, frames: u32) -> io::Result<()>;
 
     /// Returns the header as SQLite has left it.
     fn header(&mut self) -> io::Result<IndexHeader>;
@@ -52,8 +58,9 @@ pub(crate) struct Shared {
     /// lose further commits on its other connections.
     is_disabled: AtomicBool,
     exclusive_warning: Once,
-    /// The process that has SQLite's write lock. The view that took the lock owns the value.
-    writing_process: Mutex<Weak<u64>>,
+    line: Arc<Mutex<Line>>,
+    /// The log index of the newest commit of any view.
+    committed: AtomicU64,
 }
 
 impl Shared {
@@ -63,7 +70,8 @@ impl Shared {
             generation: Mutex::default(),
             is_disabled: AtomicBool::new(false),
             exclusive_warning: Once::new(),
-            writing_process: Mutex::default(),
+            line: Arc::default(),
+            committed: AtomicU64::new(0),
         }
     }
 
@@ -95,14 +103,14 @@ pub(crate) struct View<I> {
     journal: Option<Scratch>,
     held: locks::Held,
     turn: Turn,
-    /// The kernel's ID for the owner of the locks.
-    pub process: u64,
-    /// Keeps [`Shared::writing_process`] alive.
-    writing_process: Option<Arc<u64>>,
+    seat: Seat,
     /// The last pinned state. Its number of pages includes this connection's later commits.
     shape: State,
     /// The state that SQLite has cached, if it is known.
     cached: Option<State>,
+    /// The state that the index was reset to after the last transaction, if SQLite has read nothing
+    /// since. That index fits every state of the same size.
+    blank: Option<State>,
     /// The state whose header was read without a lock. It isn't pinned, because the connection may
     /// stay idle for long.
     peeked: Option<State>,
@@ -131,16 +139,16 @@ impl<I: Index> View<I> {
             pages: Connection::new(shared.marker.clone())
                 .on_behalf_of(opening.application)
                 .with_generation(opening.generation.or(generation)),
+            seat: Seat::new(&shared.line, Instant::now),
             shared,
             index,
             wal: Wal::new(shape.page_size),
             journal: None,
             held: locks::Held::default(),
             turn: Turn::default(),
-            process: 0,
-            writing_process: None,
             shape,
             cached: None,
+            blank: None,
             peeked: None,
             told: opening.told,
             is_read_only: opening.is_read_only,
@@ -159,21 +167,31 @@ impl<I: Index> View<I> {
         self.has_opened_wal = true;
     }
 
+    /// Records the kernel's ID for the owner of the locks.
+    pub(crate) fn set_process(&mut self, process: u64) {
+        self.seat.process = process;
+    }
+
     fn pin(&mut self, level: Option<Level>) -> Result<()> {
         self.shape = self.pages.begin(level)?;
         Ok(())
     }
 
+    fn release_writer(&mut self) {
+        self.pages.release();
+        self.seat.leave();
+    }
+
     /// Releases the writer and the pin.
     fn end(&mut self) {
+        self.release_writer();
         self.pages.end();
-        self.writing_process = None;
         (self.has_failed, self.size_error) = (false, None);
     }
 
     fn reset(&mut self) {
         self.change = self.change.wrapping_add(1);
-        (self.wal, self.cached) = (Wal::new(self.shape.page_size), None);
+        (self.wal, self.cached, self.blank) = (Wal::new(self.shape.page_size), None, None);
         if let Err(error) = self.index.reset(self.change, &self.shape) {
             // SQLite would continue with its cache, whatever this request returns.
             self.disable(&format!("failed to reset a WAL index: {error}"));

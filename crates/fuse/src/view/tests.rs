@@ -12,6 +12,7 @@ use sqlrep_extension::direct::read_marker;
 use sqlrep_file_format::page::{set_u32, u32_at};
 use sqlrep_file_format::wal::{self, Chain};
 
+use super::line::tests::{stalled, stopped};
 use super::locks::{CHECKPOINT, READ_FIRST, SHARED, WRITE};
 use super::*;
 use crate::names::Kind;
@@ -30,6 +31,11 @@ impl Index for Header {
         Ok(())
     }
 
+    fn set_read_mark(&mut self, frames: u32) -> io::Result<()> {
+        assert_eq!(frames, self.0.borrow().frames);
+        Ok(())
+    }
+
     fn header(&mut self) -> io::Result<IndexHeader> {
         Ok(self.0.borrow().clone())
     }
@@ -39,6 +45,8 @@ impl Index for Header {
 struct Sqlite {
     view: View<Header>,
     header: Header,
+    /// The transaction counter of the header for which SQLite has cached pages.
+    seen: u32,
     is_page_first: bool,
 }
 
@@ -65,6 +73,7 @@ impl Sqlite {
         Self {
             view: View::new(shared.clone(), header.clone(), opening),
             header,
+            seen: 0,
             is_page_first: false,
         }
     }
@@ -89,7 +98,8 @@ impl Sqlite {
             self.lock(READ_FIRST, Lock::None).unwrap();
             self.lock(READ_FIRST, Lock::Shared).unwrap();
         }
-        was_reset
+        let change = self.header.0.borrow().change;
+        std::mem::replace(&mut self.seen, change) != change
     }
 
     fn begin_write(&mut self) {
@@ -266,7 +276,9 @@ fn a_write_lock_before_the_read_lock_gets_the_newest_state() {
     other.commit(2).unwrap();
     blocking.lock(WRITE, Lock::Exclusive).unwrap();
     assert_eq!(blocking.header.0.borrow().frames, 0);
-    assert!(!blocking.begin());
+    let change = blocking.header.0.borrow().change;
+    assert!(blocking.begin());
+    assert_eq!(blocking.seen, change);
     assert_eq!(blocking.read(2).unwrap(), 2);
     assert!(other.lock(WRITE, Lock::Exclusive).is_err());
 }
@@ -317,13 +329,54 @@ fn a_retry_queues_only_behind_another_process() {
     // A view that has queued pins a second state.
     for (process, pins) in [(0, 1), (1, 2)] {
         let mut waiter = Sqlite::open(&shared);
-        waiter.view.process = process;
+        waiter.view.set_process(process);
         waiter.begin();
         assert!(waiter.lock(WRITE, Lock::Exclusive).is_err());
         waiter.lock(READ_FIRST, Lock::None).unwrap();
         let before = node.shared().begins;
         waiter.begin();
         assert_eq!(node.shared().begins - before, pins, "process {process}");
+    }
+}
+
+#[test]
+fn the_node_is_asked_for_a_taken_writer_only_once_its_holder_stalls() {
+    let (node, shared) = start();
+    let (mut holder, mut other) = (Sqlite::open(&shared), Sqlite::open(&shared));
+    holder.view.seat = Seat::new(&shared.line, stopped);
+    other.view.seat = Seat::new(&shared.line, stopped);
+    holder.begin_write();
+    // From now on, the node would grant the writer.
+    node.shared().restart();
+    other.begin();
+    assert!(matches!(
+        other.lock(WRITE, Lock::Exclusive),
+        Err(Error::Busy)
+    ));
+    other.view.seat = Seat::new(&shared.line, stalled);
+    other.lock(WRITE, Lock::Exclusive).unwrap();
+    assert_eq!(node.shared().claims(), 1);
+}
+
+#[test]
+fn an_outdated_reader_is_reset_at_its_end_and_again_only_for_another_size() {
+    for size in [2, 3] {
+        let (_node, shared) = start();
+        let (mut reader, mut writer) = (Sqlite::open(&shared), Sqlite::open(&shared));
+        reader.commit(1).unwrap();
+        reader.begin();
+        writer.begin_write();
+        writer.write(0, 2, 2, size).unwrap();
+        writer.end();
+        reader.end();
+        let change = reader.header.0.borrow().change;
+        assert!(reader.begin());
+        assert_eq!(reader.seen == change, size == 2);
+        assert_eq!(reader.header.0.borrow().pages, size);
+        assert_eq!(reader.read(2).unwrap(), 2);
+        reader.end();
+        writer.commit(3).unwrap();
+        assert!(reader.begin());
     }
 }
 

@@ -135,8 +135,7 @@ fn transactions_need_few_requests() {
         daemon.log().lines().filter(is_own).count() - before
     };
     requests("CREATE TABLE t (x); PRAGMA synchronous = NORMAL");
-    assert_eq!(requests("INSERT INTO t VALUES (1)"), 8);
-    assert_eq!(requests("SELECT * FROM t"), 4);
+    assert_eq!(requests("INSERT INTO t VALUES (1)"), 6);
     assert_eq!(requests("SELECT * FROM t"), 2);
     cluster.nodes[1].execute_ok("INSERT INTO t VALUES (2)");
     assert_eq!(requests("SELECT * FROM t"), 6);
@@ -394,6 +393,37 @@ fn a_link_stands_for_the_database_of_its_marker() {
 #[ignore = "needs FUSE"]
 fn one_singleton_has_several_files() {
     super::singletons::assert_one_daemon_fences_several_files();
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn pools_on_two_nodes_all_get_their_turns_and_lose_no_update() {
+    let cluster = Mounted::start(&[LEASE]);
+    let daemons = [0, 1].map(|node| Daemon::start(&cluster, node));
+    cluster.nodes[0].execute_ok("CREATE TABLE counter AS SELECT 0 AS n");
+    let (commits, is_done) = (<[AtomicU64; 8]>::default(), AtomicBool::new(false));
+    let total = || commits.iter().map(|it| it.load(SeqCst)).sum::<u64>();
+    let write = |connection: Connection, own: &AtomicU64| {
+        while !is_done.load(SeqCst) {
+            connection
+                .execute_batch("UPDATE counter SET n = n + 1")
+                .unwrap();
+            own.fetch_add(1, SeqCst);
+            let known = total();
+            assert!(number(&connection, READ).unwrap().cast_unsigned() >= known);
+        }
+    };
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_done);
+        for (own, daemon) in commits.iter().zip(daemons.iter().cycle()) {
+            let connection = daemon.open();
+            scope.spawn(move || write(connection, own));
+        }
+        until("every connection has committed", || {
+            commits.iter().all(|it| it.load(SeqCst) >= 5).then_some(())
+        });
+    });
+    assert_eq!(cluster.query_all(READ), json!([[total()]]));
 }
 
 #[test]
