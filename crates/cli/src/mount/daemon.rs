@@ -7,9 +7,9 @@ use sqlrep_fuse::Mount;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -56,16 +56,20 @@ pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome
 impl Daemon<'_> {
     /// Returns when the application must not continue with one of its files.
     async fn check_mounts(&self) {
-        loop {
-            let mounts = self.mounts.clone();
-            let check =
-                move || (mounts.iter().enumerate()).find_map(|(at, it)| Some((at, it.problem()?)));
-            if let Some((at, problem)) = spawn_blocking(check).await.expect("a check doesn't panic")
+        // The thread has its own timer, so that a check wakes only one thread. It ends when this
+        // future is dropped.
+        let (_running, dropped) = sync_channel::<()>(0);
+        let mounts = self.mounts.clone();
+        let check = move || loop {
+            let found = (mounts.iter().enumerate()).find_map(|(at, it)| Some((at, it.problem()?)));
+            if found.is_some()
+                || dropped.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout)
             {
-                tracing::error!(path = %self.pairs[at][1].display(), "stopping: {problem}");
-                return;
+                return found;
             }
-            sleep(CHECK_INTERVAL).await;
+        };
+        if let Some((at, problem)) = spawn_blocking(check).await.expect("a check doesn't panic") {
+            tracing::error!(path = %self.pairs[at][1].display(), "stopping: {problem}");
         }
     }
 }
