@@ -55,7 +55,7 @@ use crate::state::LocalState;
 use crate::write::Writes;
 use address_book::AddressBook;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Semaphore, watch};
 
 /// The cluster management state of one member.
@@ -76,6 +76,8 @@ pub(crate) struct Membership<M: StateMachine> {
     pub(crate) join_obstacle: sqlrep_env::Lock<Option<String>>,
     /// Whether this node has been removed from the cluster.
     removed: watch::Sender<bool>,
+    /// Set once a graceful shutdown has begun.
+    pub(crate) is_stopping: OnceLock<()>,
     address_book: AddressBook,
     /// Addresses of the nodes that introduced themselves while this node had no cluster.
     callers: watch::Sender<BTreeSet<String>>,
@@ -106,6 +108,7 @@ impl<M: StateMachine> Membership<M> {
             config: watch::channel(None).0,
             join_obstacle: sqlrep_env::Lock::default(),
             removed: watch::channel(false).0,
+            is_stopping: OnceLock::new(),
             address_book: AddressBook::default(),
             callers: watch::Sender::default(),
         });

@@ -1,4 +1,5 @@
-//! Transfers leadership to a healthy voter with a higher priority.
+//! Transfers leadership to a healthy voter with a higher priority, or else to the application's
+//! [favorite](crate::PeerService::favorite) if that has the same priority as the leader.
 //!
 //! Priorities have no effect on votes and elections, because the least preferred node may have the
 //! only complete log.
@@ -30,21 +31,29 @@ impl<M: StateMachine> Membership<M> {
     pub(super) async fn run_priorities(self: Arc<Self>) {
         let (mut required, mut attempted) = (CHECKS.0, Instant::now());
         let (mut passed, mut committed) = (BTreeMap::<NodeId, u32>::new(), None);
+        let mut last_favorite = None;
         loop {
             self.state.ticker.next(INTERVAL).await;
-            let healthy = self.healthy_preferred_voters(committed).await;
+            let writes = self.writes.writers.counters.writes();
+            let favorite = self.service.favorite(self.raft.view().leader, writes);
+            let favored = favorite.map(|(node, _)| node);
+            let healthy = self.healthy_preferred_voters(committed, favored).await;
             committed = self.raft.committed();
             // A process can restart between two checks.
             let disconnected = self.take_disconnected();
             passed.retain(|node, _| !disconnected.contains(node));
             let count = |node| (node, passed.get(&node).map_or(1, |it| it.saturating_add(1)));
             passed = healthy.into_iter().map(count).collect();
-            if attempted.elapsed() > RESET_AFTER {
+            // A favorite doesn't wait longer for the attempts that were made for an earlier one.
+            let is_new = favorite
+                .filter(|(node, _)| passed.contains_key(node))
+                .is_some_and(|it| last_favorite.replace(it) != Some(it));
+            if is_new || attempted.elapsed() > RESET_AFTER {
                 required = CHECKS.0;
             }
             let ready = passed.iter().filter(|(_, count)| **count >= required);
-            let priority = |node: &NodeId| self.raft.shared.transport.leader_priority(*node);
-            if let Some(to) = ready.map(|(node, _)| *node).max_by_key(priority)
+            let rank = |node: &NodeId| (self.priority_of(*node), Some(*node) == favored);
+            if let Some(to) = ready.map(|(node, _)| *node).max_by_key(rank)
                 && self.hand_over(to).await
             {
                 (required, attempted) = ((required * 2).min(CHECKS.1), Instant::now());
@@ -53,21 +62,29 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
+    fn priority_of(&self, node: NodeId) -> i32 {
+        self.raft.shared.transport.leader_priority(node)
+    }
+
     fn take_disconnected(&self) -> BTreeSet<NodeId> {
         let nodes = self.raft.shared.disconnected.lock();
         std::mem::take(&mut nodes.unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns the voters with a higher priority than this leader's that have the entry
-    /// `committed`, are in service and have space.
-    async fn healthy_preferred_voters(&self, committed: Option<EntryId>) -> Vec<NodeId> {
+    /// Returns the voters that are preferred to this leader, have the entry `committed`, are in
+    /// service and have space.
+    async fn healthy_preferred_voters(
+        &self,
+        committed: Option<EntryId>,
+        favored: Option<NodeId>,
+    ) -> Vec<NodeId> {
         let (raft, own) = (&self.raft, self.state.settings.leader_priority);
         if raft.leader_term().is_none() {
             return Vec::new();
         }
         let preferred = raft.responsive_voters().into_iter().filter(|node| {
             *node != raft.node()
-                && raft.shared.transport.leader_priority(*node) > own
+                && (self.priority_of(*node), Some(*node) == favored) > (own, false)
                 && raft.follower(*node).matched >= committed
         });
         let deadline = Instant::now() + INTERVAL;
@@ -75,7 +92,12 @@ impl<M: StateMachine> Membership<M> {
             let response = self.peers.call(node, PeerRequest::Space, deadline).await;
             matches!(response, Ok(PeerResponse::Space(true))).then_some(node)
         });
-        join_all(checks).await.into_iter().flatten().collect()
+        let mut healthy = Vec::from_iter(join_all(checks).await.into_iter().flatten());
+        // The favorite would only have to pass the leadership on.
+        if healthy.iter().any(|node| self.priority_of(*node) > own) {
+            healthy.retain(|node| self.priority_of(*node) > own);
+        }
+        healthy
     }
 
     /// Attempts a transfer between two transactions. Returns false if it does nothing, because a
@@ -95,6 +117,7 @@ impl<M: StateMachine> Membership<M> {
         let _grants = self.raft.shared.gate.end_leases().await;
         let mut options = ReserveOptions::new(WRITER_WAIT_MAX);
         (options.interactive, options.client) = (false, "leadership transfer".to_owned());
+        options.is_transfer = true;
         let reserved = self
             .writes
             .reserve(crate::Binding::default(), options, || {})
@@ -105,7 +128,11 @@ impl<M: StateMachine> Membership<M> {
         let _pause = self.writes.writers.pause();
         drop(writer);
         let node = self.state.node;
-        tracing::info!(%node, %to, "transferring leadership to a node with a higher priority");
+        let target = match self.priority_of(to) > self.state.settings.leader_priority {
+            true => "a node with a higher priority",
+            false => "the node whose singleton makes most of the writes",
+        };
+        tracing::info!(%node, %to, "transferring leadership to {target}");
         if let Err(error) = self.transfer_once(Some(to)).await {
             let error = error.error();
             tracing::warn!(%node, %to, %error, "failed to transfer leadership");

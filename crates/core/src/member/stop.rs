@@ -25,6 +25,7 @@ impl<M: StateMachine> Member<M> {
         if std::mem::replace(&mut *stopped, true) {
             return;
         }
+        self.announce_stop();
         inner.reads.holder.stop_renewing();
         Box::pin(inner.drain_writes()).await;
         inner.reads.holder.wait_until_expired().await;
@@ -39,6 +40,12 @@ impl<M: StateMachine> Member<M> {
             closed.await.ok();
         }
         inner.raft.shared.transport.close();
+    }
+
+    /// Keeps the leader from preferring this member, which is about to stop.
+    #[doc(hidden)]
+    pub fn announce_stop(&self) {
+        self.inner.membership.is_stopping.get_or_init(|| ());
     }
 
     /// Stops the member without waiting for anything, even if it has other clones. A clone may

@@ -104,6 +104,14 @@ pub trait PeerService: Send + Sync {
     fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
         Some(agreed)
     }
+
+    /// Returns the node that should lead if priorities don't decide, and a number that identifies
+    /// the reason. Every member calls it once a second, with the total number of requests and
+    /// commits that it has taken as the leader.
+    #[doc(hidden)]
+    fn favorite(&self, _leader: Option<NodeId>, _writes: u64) -> Option<(NodeId, u64)> {
+        None
+    }
 }
 
 /// A [`PeerService`] that returns an empty response to every request.

@@ -58,7 +58,7 @@ pub(crate) struct Writers<M: StateMachine> {
     pub(crate) default: Arc<Writer<M>>,
     state: Mutex<State<M>>,
     pub(super) raft: Raft<M>,
-    pub(super) counters: Arc<Counters>,
+    pub(crate) counters: Arc<Counters>,
     pub(super) confirmations: Rounds,
     pub(super) step_down: StepDown,
     pub(super) tasks: Tasks,

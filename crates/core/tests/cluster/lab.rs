@@ -22,6 +22,21 @@ pub(crate) struct Traits {
     /// Time that has passed without tokio's knowledge.
     pub(crate) suspended: Arc<Mutex<Duration>>,
     pub(crate) log: FaultyLog,
+    /// The node that the application wants to lead.
+    pub(crate) favorite: Option<NodeId>,
+}
+
+struct Favoring(NodeId);
+
+#[async_trait]
+impl PeerService for Favoring {
+    async fn call(&self, _: NodeId, request: Bytes) -> Bytes {
+        request
+    }
+
+    fn favorite(&self, _: Option<NodeId>, _: u64) -> Option<(NodeId, u64)> {
+        Some((self.0, 0))
+    }
 }
 
 struct LabClock(Arc<dyn Clock>, Traits, Instant);
@@ -139,6 +154,9 @@ impl Lab {
             traits: self.traits.clone(),
         });
         (parts.log, parts.settings) = (Arc::new(traits.log.clone()), traits.settings.clone());
+        if let Some(favorite) = traits.favorite {
+            parts.service = Arc::new(Favoring(favorite));
+        }
         parts.env.clock = Arc::new(LabClock(parts.env.clock, traits, Instant::now()));
         self.start_parts(parts, log).await;
     }

@@ -110,6 +110,49 @@ async fn transfer_waits_for_an_open_transaction() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn favorite_decides_only_between_equal_priorities() {
+    for (priorities, expected) in [
+        ([0, 0, 0], 2),
+        ([0, -1, 0], 1),
+        ([0, 0, 1], 3),
+        ([0, 1, 1], 2),
+    ] {
+        let lab = Lab::form((3, 0), 1, |id, traits| {
+            traits.settings.leader_priority = priorities[usize::try_from(id).unwrap() - 1];
+            traits.favorite = Some(node(2));
+        })
+        .await;
+        for _ in 0..2 {
+            sleep(12 * SECOND).await;
+            assert_eq!(lab.leads(), Some(expected), "{priorities:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_voter_is_not_preferred() {
+    let lab = with_priorities((3, 0), [0, 1, 0, 0]).await;
+    lab.node(2).member.announce_stop();
+    sleep(15 * SECOND).await;
+    assert_eq!(lab.leads(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfer_does_not_make_the_only_client_busy() {
+    let lab = with_priorities((3, 0), [0, 1, 0, 0]).await;
+    let reserve = || {
+        let options = sqlrep_core::ReserveOptions::new(5 * SECOND);
+        (lab.node(1).member).reserve_notifying(options, || panic!("the writer is busy"))
+    };
+    let client = async {
+        while let Ok(_writer) = reserve().await {
+            sleep(170 * MS).await;
+        }
+    };
+    tokio::join!(time_until_leader(&lab, 2), client);
+}
+
+#[tokio::test(start_paused = true)]
 async fn voter_that_keeps_losing_the_leadership_waits_longer() {
     let lab = with_priorities((3, 0), [0, 1, 0, 0]).await;
     time_until_leader(&lab, 2).await;

@@ -12,6 +12,7 @@
 
 use super::GRACE;
 use super::fence::Fence;
+use super::placement::Tally;
 use super::workers::PageWorkers;
 use crate::WRITE_WAIT_MAX;
 use crate::machine::{Machine, Member, ModeEpoch};
@@ -193,6 +194,7 @@ pub(crate) struct HoldService {
     early_releases: Lock<VecDeque<HoldId>>,
     settings: SharedSettings,
     fence: Arc<Fence>,
+    pub(super) tally: Tally,
 }
 
 impl HoldService {
@@ -207,6 +209,7 @@ impl HoldService {
             workers,
             holds: Arc::default(),
             early_releases: Lock::default(),
+            tally: Tally::default(),
         }
     }
 
@@ -408,6 +411,7 @@ impl HoldService {
                 _ = self.wait_for_hold(next, |now| now != Progress::Waiting) => {}
             }
         }
+        (self.tally).add(chain.iter().filter_map(|it| it.terms.generation));
         let generations = chain.iter().filter_map(|it| it.terms.generation).collect();
         let guards = tokio::select! {
             biased;

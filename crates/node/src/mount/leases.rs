@@ -112,6 +112,12 @@ impl Leases {
                 all.retain(|_, it| it.holder != holder);
                 Tenure::Ended
             }
+            SingletonCall::Overrule => {
+                let own = self.peers.node.name().to_string();
+                let elsewhere = all.values().filter(|it| it.node != own);
+                settings.overruled = elsewhere.map(|it| it.generation).collect();
+                Tenure::Ended
+            }
             SingletonCall::Acquire { name, instance } => {
                 // This also removes the singletons that nobody runs any more.
                 all.retain(|_, it| {
@@ -126,6 +132,8 @@ impl Leases {
                 Tenure::Granted(all.entry(name).or_insert(instance).generation)
             }
         };
+        let is_current = |generation: &u64| all.values().any(|it| it.generation == *generation);
+        settings.overruled.retain(is_current);
         if settings != before {
             let recorded = timeout(CALL_MAX, self.record((from, &before), &settings)).await;
             recorded.map_err(|_| failed("the singleton's record wasn't committed in time"))??;

@@ -57,6 +57,7 @@ mod holds;
 mod keeper;
 mod leases;
 mod line;
+mod placement;
 mod reading;
 mod reclaims;
 mod roster;

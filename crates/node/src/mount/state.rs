@@ -5,6 +5,7 @@ use super::boards::Boards;
 use super::fence::Fence;
 use super::holds::HoldService;
 use super::leases::Leases;
+use super::placement::Placement;
 use super::reading::PageReader;
 use super::supervisors::Supervisors;
 use super::unreplicated::Unreplicated;
@@ -12,7 +13,7 @@ use super::workers::PageWorkers;
 use crate::peer::Peers;
 use crate::requests::Gate;
 use crate::storage::Storage;
-use sqlrep_core::EntryId;
+use sqlrep_core::{EntryId, NodeId};
 use sqlrep_disk::Disk;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -33,6 +34,7 @@ pub(crate) struct NodeMounts {
     pub(super) workers: Arc<PageWorkers>,
     pub(crate) holds: HoldService,
     pub(crate) leases: Leases,
+    placement: Placement,
     pub(crate) supervisors: Supervisors,
     pub(crate) unreplicated: Unreplicated,
     /// The databases that are mounted. All sockets of a database must see the same commits.
@@ -72,6 +74,7 @@ impl NodeMounts {
         Arc::new(Self {
             leases: Leases::new(peers.clone(), storage, fence.clone()),
             supervisors: Supervisors::new(peers.clone(), storage.clone(), gate.clone()),
+            placement: Placement::new(peers.clone(), storage.settings.clone()),
             unreplicated: Unreplicated::default(),
             gate,
             disk,
@@ -128,6 +131,12 @@ impl NodeMounts {
             .filter_map(Weak::upgrade)
             .map(|it| it.raise_frontier(entry));
         delays.max().unwrap_or_default()
+    }
+
+    /// See [`sqlrep_core::PeerService::favorite`].
+    pub(crate) fn favorite(&self, leader: Option<NodeId>, writes: u64) -> Option<(NodeId, u64)> {
+        let local = self.commits.load(Ordering::Relaxed);
+        (self.placement).check(leader, [writes, local], &self.holds.tally)
     }
 
     /// Returns whether this is the first mount.

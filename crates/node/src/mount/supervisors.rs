@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The pause before a release is repeated.
+/// The pause before a call is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const RESTART: &str = "start that program with this release's library";
@@ -148,8 +148,31 @@ impl Supervisors {
 
     /// Outlasts a change of the leader, because a lost release costs the successor a whole lease.
     async fn release(&self, holder: u64) -> Result<Tenure, Failure> {
+        self.insist(|| SingletonCall::Release { holder }).await
+    }
+
+    /// Keeps the running instances from undoing a manual transfer of the leadership. It follows the
+    /// transfer, because the former leader may have been unable to commit.
+    pub(crate) async fn overrule(&self, wait_max: Duration) {
+        if self.storage.settings.get().singletons.is_empty() {
+            return;
+        }
+        let error = match timeout(wait_max, self.insist(|| SingletonCall::Overrule)).await {
+            Ok(Ok(_)) => return,
+            // An earlier release leads, so the leadership follows nobody.
+            Ok(Err(it)) if it.kind == FailureKind::Incompatible => return,
+            Ok(Err(it)) => it.message,
+            Err(late) => late.to_string(),
+        };
+        tracing::warn!(
+            %error,
+            "failed to record the transfer; the leadership may return to a singleton's node"
+        );
+    }
+
+    async fn insist(&self, call: impl Fn() -> SingletonCall) -> Result<Tenure, Failure> {
         loop {
-            match self.call(SingletonCall::Release { holder }).await {
+            match self.call(call()).await {
                 Err(it) if it.kind == FailureKind::Unavailable => sleep(RETRY_DELAY).await,
                 result => return result,
             }
@@ -199,7 +222,7 @@ impl Supervisors {
 
     async fn call(&self, call: SingletonCall) -> Result<Tenure, Failure> {
         let unsupported = match call {
-            SingletonCall::Watch { .. } => FailureKind::Incompatible,
+            SingletonCall::Watch { .. } | SingletonCall::Overrule => FailureKind::Incompatible,
             _ => FailureKind::Rejected,
         };
         let (member, request) = (&self.peers.member, PeerRequest::Singleton(call));

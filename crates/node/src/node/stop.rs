@@ -26,6 +26,7 @@ impl Node {
     fn retire_boxed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.service.sessions.registry.stop();
+            self.service.peers.member.announce_stop();
             self.pages_stop.drain().await;
             self.service.extras.backups.stop_member(&self.left).await;
             self.service.sessions.registry.wait_until_empty().await;

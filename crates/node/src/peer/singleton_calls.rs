@@ -25,6 +25,8 @@ pub(crate) enum SingletonCall {
         seen: Option<u64>,
         has_seen_address: bool,
     },
+    /// An operator has chosen the leader, so the instances on other nodes aren't followed.
+    Overrule,
 }
 
 /// A supervisor.
@@ -100,6 +102,7 @@ mod tests {
             ),
             (SingletonCall::Renew { generation }, &[18, 1, 5]),
             (SingletonCall::Release { holder }, &[18, 2, 6]),
+            (SingletonCall::Overrule, &[18, 4]),
             (
                 watch,
                 &[

@@ -130,7 +130,9 @@ impl Admin for NodeService {
     }
 
     async fn step_down(&self, to: Option<NodeId>, wait_max: Duration) -> Result<(), AdminError> {
-        self.members.step_down(to, wait_max).await
+        self.members.step_down(to, wait_max).await?;
+        Box::pin(self.extras.mounts.supervisors.overrule(wait_max)).await;
+        Ok(())
     }
 
     async fn checkpoint(&self) -> Result<bool, AdminError> {

@@ -111,6 +111,11 @@ impl PeerService for PeerHandler {
         Some(service.extras.initial_data.genesis_settings(&agreed))
     }
 
+    fn favorite(&self, leader: Option<NodeId>, writes: u64) -> Option<(NodeId, u64)> {
+        let service = self.service.get()?.upgrade()?;
+        service.extras.mounts.favorite(leader, writes)
+    }
+
     async fn unclaimed(&self, from: NodeId, response: Bytes) {
         let Ok(PeerResponse::Session(Ok(SessionResponse::Opened(session)))) =
             peer::decode(&response)

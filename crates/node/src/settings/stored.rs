@@ -105,6 +105,10 @@ pub(crate) struct StoredSettings {
     /// The instance of each singleton, by name. Users can't change it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) singletons: BTreeMap<String, Instance>,
+    /// The generations that the leadership doesn't follow, because an operator has transferred it
+    /// elsewhere. [`Instance`] is also part of a message, so it can't gain a field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) overruled: Vec<u64>,
     /// Whether the log may contain replicated users. It is set before the first one, and stays.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) has_users: bool,
@@ -273,6 +277,7 @@ impl StoredSettings {
             default_aliases: aliases.map_or(Ok(self.default_aliases.clone()), check_aliases)?,
             initial_data: self.initial_data.clone(),
             singletons: self.singletons.clone(),
+            overruled: self.overruled.clone(),
             has_users: self.has_users,
         })
     }
@@ -423,6 +428,11 @@ mod tests {
         bytes.extend(record.bytes());
         let settings = StoredSettings::decode(&bytes).unwrap();
         assert!(settings.has_generation(1) && !settings.has_generation(2));
+        assert_eq!(settings.with(&Values::new()).unwrap().encode(), bytes);
+        bytes.pop();
+        bytes.extend(br#","overruled":[1]}"#);
+        let settings = StoredSettings::decode(&bytes).unwrap();
+        assert_eq!(settings.overruled, [1]);
         assert_eq!(settings.with(&Values::new()).unwrap().encode(), bytes);
     }
 

@@ -221,6 +221,28 @@ fn the_program_runs_only_with_its_node_and_its_supervisor() {
 }
 
 #[test]
+fn the_leadership_follows_a_program_that_writes() {
+    const WRITER: &str = "import itertools, sqlite3, sys, time
+db = sqlite3.connect(sys.argv[1], timeout=60)
+for count in itertools.count(1):
+    db.execute(f'PRAGMA user_version = {count}')
+    print('committed', count, flush=True)
+    time.sleep(0.2)";
+    let mut cluster = Mounted::start(&[]);
+    let (_, home) = cluster.leader_and_follower();
+    let marker = cluster.marker(home);
+    let mut command = singleton(&marker);
+    command.args(["--", "python3", "-c", WRITER]).arg(&marker);
+    let supervisor = Supervisor::spawn(command, marker.with_extension("supervisor"));
+    let (mut commits, mut leads) = (0, false);
+    until("the program commits on the leader", || {
+        assert_eq!(supervisor.lines("Error"), [""; 0]);
+        let before = std::mem::replace(&mut commits, supervisor.lines("committed ").len());
+        (commits > before && std::mem::replace(&mut leads, cluster.leader() == home)).then_some(())
+    });
+}
+
+#[test]
 fn the_program_decides_the_exit_code_and_a_mistake_is_named() {
     let cluster = directory::start(1);
     let directory = directory::directory(&cluster, 0);

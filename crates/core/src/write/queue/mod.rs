@@ -65,7 +65,7 @@ impl<Q, R, G> Waiting<Q, R, G> {
 struct State<Q, R, G> {
     /// The queued items, by sequence number.
     waiting: BTreeMap<u64, Waiting<Q, R, G>>,
-    /// The sequence numbers of the queued requests for exclusive use.
+    /// The sequence numbers of the queued transactions.
     exclusive: BTreeSet<u64>,
     /// The transaction that has exclusive use of the writer.
     holder: Option<Holder>,
@@ -373,7 +373,7 @@ impl<Q, R, G> State<Q, R, G> {
             Waiting::Exclusive(exclusive) if exclusive.request.reclaims => self.count,
             _ => LAST_RECLAIM + self.count,
         };
-        if matches!(waiting, Waiting::Exclusive(_)) {
+        if matches!(&waiting, Waiting::Exclusive(it) if !it.request.is_transfer) {
             self.exclusive.insert(number);
         }
         self.waiting.insert(number, waiting);

@@ -64,6 +64,9 @@ pub struct ReserveOptions {
     /// the queue.
     #[doc(hidden)]
     pub reclaims: bool,
+    /// Whether the request only marks the turn of a leadership transfer. Clients that wait for it
+    /// aren't told that the database is busy.
+    pub(crate) is_transfer: bool,
     /// A description of the client, for the status and the log.
     pub client: String,
 }
@@ -81,6 +84,7 @@ impl ReserveOptions {
             pipelined: false,
             grace: Duration::ZERO,
             reclaims: false,
+            is_transfer: false,
             client: String::new(),
         }
     }
@@ -174,6 +178,7 @@ impl<M: StateMachine> Writes<M> {
             pipelined,
             grace: options.grace,
             reclaims: options.reclaims,
+            is_transfer: options.is_transfer,
             client: options.client,
         };
         let granted = match self.take_standing(&writer, &request) {
@@ -453,6 +458,7 @@ impl<M: StateMachine> Reserved<M> {
         let writes = self.writes.clone();
         let key = key.map(|key| self.commit_key(key));
         let _pending = writes.pending.enter().ok_or(WriteError::Stopped)?;
+        writes.writers.counters.committing(1 + followers.len());
         let deadline = after(Instant::now(), wait_max);
         let (to, response) = oneshot::channel();
         let (client, mut outcome) = oneshot::channel();

@@ -1,5 +1,6 @@
 //! Rule 50: the leases and generations of programs that run as one instance.
 
+mod placement;
 mod standbys;
 
 use super::*;

@@ -1,0 +1,232 @@
+//! Chooses the singleton whose node should lead, because a commit takes one round trip there and
+//! three on a follower. `sqlrep_core` checks the node's health and priority, and transfers the
+//! leadership once the choice has lasted. Safety doesn't depend on it.
+//!
+//! Time is counted in checks, which are a second apart. Followers make them too, so that a new
+//! leader knows how busy its own singletons were, and which nodes have lost the leadership.
+
+use crate::peer::Peers;
+use crate::settings::{SharedSettings, StoredSettings};
+use sqlrep_core::NodeId;
+use sqlrep_env::Lock;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Number of checks over which writes are summed.
+const WINDOW: usize = 5;
+
+/// Fewer commits in a window aren't worth a transfer.
+const COMMITS_MIN: u64 = 3;
+
+/// Number of checks for which a singleton defends the leadership with its node's busiest window.
+/// Programs that write in turns would otherwise pass the leadership back and forth.
+const PEAK_CHECKS: usize = 600;
+
+/// An instance whose node has lost the leadership twice within this many checks isn't followed.
+const LOSS_CHECKS: u64 = 3600;
+
+/// The leader's count of each generation's commits since the last check.
+#[derive(Default)]
+pub(super) struct Tally(Lock<BTreeMap<u64, u64>>);
+
+impl Tally {
+    pub(super) fn add(&self, generations: impl Iterator<Item = u64>) {
+        generations.for_each(|it| *self.0.lock().entry(it).or_default() += 1);
+    }
+}
+
+/// The last `N` values, starting with the newest.
+#[derive(Default)]
+struct Recent<const N: usize>(VecDeque<u64>);
+
+impl<const N: usize> Recent<N> {
+    fn push(&mut self, value: u64) {
+        self.0.truncate(N - 1);
+        self.0.push_front(value);
+    }
+
+    fn sum(&self) -> u64 {
+        self.0.iter().sum()
+    }
+}
+
+/// What has happened since the last check.
+struct Sample {
+    /// The name of the current leader.
+    leader: Option<String>,
+    /// Number of writes that this node took as the leader.
+    writes: u64,
+    /// The part of `writes` that each generation made.
+    commits: BTreeMap<u64, u64>,
+    /// Number of commits through this node's mounts, under any leader.
+    local: u64,
+}
+
+/// What this node has seen of one instance.
+#[derive(Default)]
+struct Activity {
+    node: String,
+    commits: Recent<WINDOW>,
+    /// The sums of [`History::local`] while the instance ran on this node.
+    windows: Recent<PEAK_CHECKS>,
+    leads: bool,
+    /// The checks at which its node had lost the leadership.
+    losses: Recent<2>,
+}
+
+#[derive(Default)]
+struct History {
+    checks: u64,
+    writes: Recent<WINDOW>,
+    local: Recent<WINDOW>,
+    instances: BTreeMap<u64, Activity>,
+}
+
+impl History {
+    /// Adds a check of the node with the name `own`.
+    fn record(&mut self, own: &str, settings: &StoredSettings, sample: &Sample) {
+        self.checks += 1;
+        self.writes.push(sample.writes);
+        self.local.push(sample.local);
+        self.instances.retain(|it, _| settings.has_generation(*it));
+        for instance in settings.singletons.values() {
+            let activity = self.instances.entry(instance.generation).or_default();
+            activity.node.clone_from(&instance.node);
+            let commits = sample.commits.get(&instance.generation);
+            activity.commits.push(commits.copied().unwrap_or(0));
+            if instance.node == own {
+                activity.windows.push(self.local.sum());
+            }
+            if let Some(leader) = &sample.leader {
+                let led = std::mem::replace(&mut activity.leads, *leader == instance.node);
+                if led && !activity.leads {
+                    activity.losses.push(self.checks);
+                }
+            }
+        }
+    }
+
+    /// Returns the name of the follower that should lead, and a generation that writes there.
+    fn choose(&self, overruled: &[u64]) -> Option<(&str, u64)> {
+        let mut nodes = BTreeMap::<&str, (u64, u64)>::new();
+        for (generation, it) in &self.instances {
+            let is_unsteady = (it.losses.0.get(1)).is_some_and(|at| self.checks - at < LOSS_CHECKS);
+            let commits = it.commits.sum();
+            if commits > 0 && !it.leads && !is_unsteady && !overruled.contains(generation) {
+                nodes.entry(&it.node).or_insert((0, *generation)).0 += commits;
+            }
+        }
+        let (node, (commits, generation)) = nodes.into_iter().max_by_key(|(_, it)| *it)?;
+        let mut own = self.instances.values().flat_map(|it| &it.windows.0);
+        let prevails = 2 * commits > self.writes.sum() && own.all(|it| commits > 2 * it);
+        (prevails && commits >= COMMITS_MIN).then_some((node, generation))
+    }
+}
+
+pub(super) struct Placement {
+    peers: Peers,
+    settings: SharedSettings,
+    /// Also has the totals of the last check.
+    history: Lock<(History, [u64; 2])>,
+}
+
+impl Placement {
+    pub(super) fn new(peers: Peers, settings: SharedSettings) -> Self {
+        Self {
+            peers,
+            settings,
+            history: Lock::default(),
+        }
+    }
+
+    /// Makes a check, given the totals of [`Sample::writes`] and [`Sample::local`].
+    pub(super) fn check(
+        &self,
+        leader: Option<NodeId>,
+        totals: [u64; 2],
+        tally: &Tally,
+    ) -> Option<(NodeId, u64)> {
+        let name = |node: NodeId| node.name().to_string();
+        let (history, last) = &mut *self.history.lock();
+        let (before, settings) = (std::mem::replace(last, totals), self.settings.get());
+        let sample = Sample {
+            leader: leader.map(name),
+            writes: totals[0] - before[0],
+            commits: std::mem::take(&mut *tally.0.lock()),
+            local: totals[1] - before[1],
+        };
+        history.record(&name(self.peers.node), &settings, &sample);
+        let (chosen, generation) = history.choose(&settings.overruled)?;
+        let cluster = self.peers.member.membership().borrow().clone();
+        let node = cluster.members.keys().find(|it| name(**it) == chosen)?;
+        // Release 0.1.5 doesn't record manual transfers, which would then be undone.
+        self.peers.support_standbys().then_some((*node, generation))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Instance;
+
+    /// The node `a`, in a cluster whose singletons have the generations 0, 1 and so on.
+    struct Observer(History, StoredSettings);
+
+    impl Observer {
+        fn with_singletons_on(nodes: &[&str]) -> Self {
+            let mut settings = StoredSettings::default();
+            for (generation, node) in (0..).zip(nodes) {
+                let instance = Instance {
+                    generation,
+                    holder: 0,
+                    node: (*node).to_owned(),
+                    lease_ms: 0,
+                };
+                settings.singletons.insert(generation.to_string(), instance);
+            }
+            Self(History::default(), settings)
+        }
+
+        /// Returns the choice after `checks` with these rates. A surplus rate is of other clients.
+        fn after(&mut self, checks: u64, leader: &str, rates: &[u64]) -> Option<&str> {
+            let own = self.1.singletons.values().zip(rates);
+            let seen = if leader == "a" { rates } else { &[] };
+            let sample = Sample {
+                leader: Some(leader.to_owned()),
+                writes: seen.iter().sum(),
+                commits: (0..).zip(seen.iter().copied()).collect(),
+                local: own.filter(|it| it.0.node == "a").map(|it| it.1).sum(),
+            };
+            (0..checks).for_each(|_| self.0.record("a", &self.1, &sample));
+            self.0.choose(&[]).map(|(node, _)| node)
+        }
+    }
+
+    #[test]
+    fn the_singletons_of_one_node_must_make_most_of_the_writes() {
+        let mut node = Observer::with_singletons_on(&["b", "b", "c"]);
+        assert_eq!(node.after(5, "a", &[3, 3, 4, 1]), Some("b"));
+        assert_eq!(node.after(5, "a", &[3, 3, 4, 2]), None);
+        assert_eq!(node.after(5, "a", &[0, 0, 1]), Some("c"));
+        assert_eq!(node.after(3, "a", &[]), None);
+    }
+
+    #[test]
+    fn a_singleton_on_the_leader_yields_to_twice_its_recent_peak() {
+        let mut node = Observer::with_singletons_on(&["a", "b"]);
+        node.after(5, "c", &[10, 0]);
+        assert_eq!(node.after(500, "a", &[0, 20]), None);
+        assert_eq!(node.after(5, "a", &[0, 21]), Some("b"));
+        assert_eq!(node.after(100, "a", &[0, 1]), Some("b"));
+    }
+
+    #[test]
+    fn a_node_that_has_lost_the_leadership_twice_waits_for_an_hour() {
+        let mut node = Observer::with_singletons_on(&["b"]);
+        for expected in [Some("b"), None] {
+            node.after(10, "b", &[9]);
+            assert_eq!(node.after(10, "a", &[9]), expected);
+        }
+        assert_eq!(node.after(3500, "a", &[9]), None);
+        assert_eq!(node.after(100, "a", &[9]), Some("b"));
+    }
+}
