@@ -76,6 +76,11 @@ pub(crate) struct SimulationConfig {
 }
 
 impl SimulationConfig {
+    /// Returns whether the run ends with a singleton that writes alone. Few do, as it takes long.
+    pub(crate) fn has_steady_writer(&self, seed: u64) -> bool {
+        seed % 7 == 4 && self.mode == Mode::Page && !self.file_loads && !self.is_mixed
+    }
+
     /// Generates a configuration. It often has very small limits, so that rare code paths run
     /// often.
     pub(crate) fn generate(seed: u64) -> Self {

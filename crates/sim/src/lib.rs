@@ -41,6 +41,7 @@
 //!
 //! - Registers are linearizable, also for reads under leases while clocks drift by 10%.
 //! - The leases of a singleton never overlap, and each instance starts with all earlier commits.
+//! - After the faults, the leadership follows a singleton that writes alone, and no commit fails.
 //! - Acknowledged writes are never lost, rejected writes are never visible, and writes with an
 //!   unknown outcome take effect at most once.
 //! - Every read of the bank shows balances that match exactly the transfers it lists, including
@@ -116,6 +117,7 @@ pub const FEATURES: &[&[&str]] = &[
     &client::leases::COUNTERS,
     &client::pages::CHAINS,
     &client::singleton::COUNTERS,
+    &[client::steady::FOLLOWED],
     &bucket::EFFECTS,
     &initial_data::COUNTERS,
     &client::journal::COUNTERS,

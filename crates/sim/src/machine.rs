@@ -13,7 +13,7 @@ use crate::limits::LimitedExecutor;
 use crate::random::Random;
 use crate::scratch::ScratchDisk;
 use crate::time::NodeClock;
-use crate::world::World;
+use crate::world::{QUARANTINED, World};
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
@@ -479,7 +479,7 @@ impl Machine {
         }
         state.quarantined_in_boot = state.boots;
         drop(state);
-        self.world.count("quarantined nodes");
+        self.world.count(QUARANTINED);
         if !self.disk_failed() {
             self.world.problem(format_args!(
                 "{} is quarantined without a disk fault",

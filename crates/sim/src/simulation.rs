@@ -16,6 +16,7 @@ use crate::scratch::host_directory;
 use crate::world::{Stage, World};
 use sqlrep_disk::Loss;
 use sqlrep_node::Mode;
+use sqlrep_service::Role;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -127,6 +128,9 @@ impl Simulation {
                      read in time",
             );
         }
+        if self.shape.has_steady_writer(self.world.seed) {
+            self.await_steady_writer();
+        }
         if !self.until(QUIET_MAX, Self::has_converged) {
             self.world
                 .problem("the nodes did not converge to the same index and checksum");
@@ -156,6 +160,17 @@ impl Simulation {
     fn tick(&mut self) {
         self.sim.step();
         self.restores.iter_mut().for_each(Restores::step);
+    }
+
+    /// Starts a singleton on a follower, and waits until the leadership has followed it.
+    fn await_steady_writer(&mut self) {
+        let follows = |it: &&Machine| it.status().is_some_and(|it| it.role == Role::Follower);
+        let follower = self.machines.iter().find(follows);
+        self.world.set_steady_writer(follower.map(|it| it.number));
+        if !self.until(HEALED_MAX, |it| it.world.steady_writer().is_none()) {
+            self.world
+                .problem("the leadership did not follow the only writer");
+        }
     }
 
     /// Waits until every consumer has reproduced the final state, and every node has served its

@@ -54,6 +54,10 @@ pub(crate) fn spawn(
     if has_pages {
         let (options, shared) = default.page_options();
         let service = node.page_service(options).expect("the mode is page mode");
+        if shape.has_steady_writer(world.seed) {
+            let client = default.client(CLIENTS + 9);
+            tasks.spawn(client.attract_leadership(service.clone()));
+        }
         default.spawn_mounted(tasks, service, shared);
     }
     let feed = node.admin().change_feed();

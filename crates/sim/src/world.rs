@@ -14,6 +14,8 @@ use std::time::Duration;
 /// The names of the databases. Most simulations use only the first.
 pub(crate) const DATABASES: [&str; 3] = ["default", "a", "b"];
 
+pub(crate) const QUARANTINED: &str = "quarantined nodes";
+
 /// The stage of a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -67,6 +69,8 @@ struct State {
     load_began: bool,
     /// The starts of each database's singleton, in order.
     instances: [Vec<Instance>; DATABASES.len()],
+    /// The machine whose singleton writes until its node leads.
+    steady_writer: Option<u64>,
 }
 
 /// A handle to the shared state of a simulation, and to the history of one database.
@@ -105,6 +109,7 @@ impl World {
                 abandoned: BTreeSet::new(),
                 load_began: false,
                 instances: Default::default(),
+                steady_writer: None,
             })),
             values: Arc::default(),
             feeds: Arc::default(),
@@ -130,6 +135,18 @@ impl World {
 
     pub(crate) fn with_instances<T>(&self, access: impl FnOnce(&mut Vec<Instance>) -> T) -> T {
         access(&mut self.state().instances[self.database])
+    }
+
+    pub(crate) fn steady_writer(&self) -> Option<u64> {
+        self.state().steady_writer
+    }
+
+    pub(crate) fn set_steady_writer(&self, machine: Option<u64>) {
+        self.state().steady_writer = machine;
+    }
+
+    pub(crate) fn has_quarantined(&self) -> bool {
+        self.state().counts.contains_key(QUARANTINED)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

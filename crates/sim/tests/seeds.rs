@@ -45,6 +45,13 @@ fn instances_of_a_singleton_never_overlap() {
     }
 }
 
+#[test]
+fn leadership_follows_a_singleton() {
+    let report = sqlrep_sim::run(193);
+    assert_eq!(report.problems, Vec::<String>::new());
+    assert_eq!(report.counts["leaders that followed a singleton"], 1);
+}
+
 /// Runs seeds whose change feed must be complete, until one of them has included a snapshot install
 /// and a failover. The first seed normally does, but this build doesn't replay a seed exactly.
 fn assert_feed_reproduces_the_tables(seeds: [u64; 2]) {

@@ -13,6 +13,7 @@ pub(crate) mod leases;
 pub(crate) mod pages;
 mod session;
 pub(crate) mod singleton;
+pub(crate) mod steady;
 mod transactions;
 
 use crate::history::{CallResult, Operation, SessionEnd, TransferMethod};

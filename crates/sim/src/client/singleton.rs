@@ -24,7 +24,7 @@ pub(crate) const COUNTERS: [&str; 4] = [
 ];
 
 /// Short enough for a run to have several failovers.
-const LEASE_MS: u32 = 800;
+pub(super) const LEASE_MS: u32 = 800;
 
 /// One start of a program.
 pub(crate) struct Instance {
@@ -201,24 +201,33 @@ impl Client {
             }
             let id = self.world.unique();
             self.update_instance(own, |it| it.attempted = id.try_into().ok());
-            let sql = format!("INSERT INTO ids VALUES ({id}, '', zeroblob(40))");
-            let change = connection.image.execute(&sql);
-            let change = change.map_err(|error| ClientError::Violation(error.to_string()))?;
-            let operation = Operation::Insert { ids: vec![id] };
-            let call = self.record_start(&operation);
-            let committed = connection.commit(&change, id.into()).await;
-            let result = match &committed {
-                Ok(_) => CallResult::Done,
-                Err(ClientError::Failed(it)) if it.kind != FailureKind::Unknown => {
-                    CallResult::Rejected(it.message.clone())
-                }
-                Err(error) => CallResult::Unknown(error.to_string()),
-            };
-            self.record_end(call, &operation, &result);
-            let index = committed?.map_or(connection.state.index + 1, |state| state.index);
+            let index = self.commit_row(&mut connection, id).await?;
             self.update_instance(own, |it| it.committed = index);
             self.world.count(COUNTERS[2]);
         }
         Ok(())
+    }
+
+    /// Ends a transaction by inserting a row. Returns the least log index that the commit can have.
+    pub(super) async fn commit_row(
+        &self,
+        connection: &mut Connection,
+        id: u64,
+    ) -> Result<u64, ClientError> {
+        let sql = format!("INSERT INTO ids VALUES ({id}, '', zeroblob(40))");
+        let change = connection.image.execute(&sql);
+        let change = change.map_err(|error| ClientError::Violation(error.to_string()))?;
+        let operation = Operation::Insert { ids: vec![id] };
+        let call = self.record_start(&operation);
+        let committed = connection.commit(&change, id.into()).await;
+        let result = match &committed {
+            Ok(_) => CallResult::Done,
+            Err(ClientError::Failed(it)) if it.kind != FailureKind::Unknown => {
+                CallResult::Rejected(it.message.clone())
+            }
+            Err(error) => CallResult::Unknown(error.to_string()),
+        };
+        self.record_end(call, &operation, &result);
+        Ok(committed?.map_or(connection.state.index + 1, |state| state.index))
     }
 }
