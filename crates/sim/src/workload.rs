@@ -159,6 +159,8 @@ impl Workload {
         // A snapshot ends the service of a named database.
         while let Some(mounts) = &mounts {
             let found = mounts.find(self.world.name()).await.ok();
+            // Each new client begins with a write.
+            let found = found.filter(|_| self.world.steady_writer().is_none());
             let (options, shared) = self.page_options();
             if let Some(service) = found.and_then(|found| found.serve(options).ok()) {
                 let mut mounted = JoinSet::new();
