@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The packages that don't compile on every supported platform.
-const PLATFORM_SPECIFIC: [&str; 1] = ["fuser"];
+const PLATFORM_SPECIFIC: [&str; 2] = ["fuser", "rexpect"];
 
 /// Reports dependencies that only some platforms have. On Linux, nothing else notices if common
 /// code uses such a dependency.

@@ -16,6 +16,7 @@ mod client_text;
 mod cluster;
 mod command;
 mod compatible;
+#[cfg(not(target_os = "freebsd"))]
 mod connections;
 mod databases;
 mod descriptors;
@@ -79,6 +80,7 @@ mod store_certificate;
 mod subcommands;
 mod succession;
 mod survivor;
+#[cfg(not(target_os = "freebsd"))]
 mod terminal;
 mod time_zones;
 mod trap;

@@ -1,12 +1,14 @@
 //! The output of the client commands: for a person at a terminal, for a pipe, and as JSON.
 
 use crate::cluster::Cluster;
-use crate::command::{program, sqlrep};
-use crate::waiting::{LIMIT, until};
+use crate::command::sqlrep;
+use crate::waiting::until;
 use serde_json::Value;
 
 #[test]
+#[cfg(not(target_os = "freebsd"))]
 fn only_a_terminal_gets_readable_units_and_closing_lines() {
+    use crate::{command::program, waiting::LIMIT};
     let cluster = Cluster::start(1);
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let address = format!("--addr={}", cluster.nodes[0].http);
