@@ -221,6 +221,37 @@ signal.pause()";
 #[test]
 #[cfg(target_os = "linux")]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn a_singleton_pauses_other_writers_only_with_nodes_of_8232460() {
+    let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
+    let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, released_program(FIFTH)));
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
+    for (at, expected) in ["error", "error", "ok"].into_iter().enumerate() {
+        cluster.nodes[at].stop();
+        spawn(&mut cluster, at, binary());
+        cluster.wait_until_ready();
+        make_leader(&mut cluster, 0);
+        let mut baton = json!(null);
+        let mut execute = |sql: &str| {
+            let requests = [json!({"type": "execute", "stmt": {"sql": sql}})];
+            let body = json!({"baton": baton, "requests": requests});
+            let (_, response) = cluster.nodes[0].post("/v3/pipeline", &body).unwrap();
+            baton = response["baton"].clone();
+            response["results"][0]["type"].clone()
+        };
+        assert_eq!(execute("BEGIN IMMEDIATE"), "ok");
+        assert_eq!(execute("INSERT INTO t VALUES (1)"), "ok");
+        let mut command = super::singletons::singleton(&markers[0]);
+        command.arg("true");
+        assert_eq!(run(command, "").code, Some(0));
+        assert_eq!(execute("COMMIT"), expected, "after node {at}");
+    }
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[1]]));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn a_singleton_rejects_the_nodes_and_the_library_of_cc58f3e() {
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, released_program(FOURTH)));
