@@ -49,8 +49,8 @@ pub(crate) const TARGETS: &[Target] = &[
         platform: "x86-64 Linux, static",
         release: Some(Release::Static),
         test: Some(Test::Run),
-        status: "**Run:** the README's demonstration, most quick end-to-end tests, and \
-                 applications on glibc and on musl.",
+        status: "**Run:** the README's demonstration, most quick end-to-end tests, the container \
+                 suite, and applications on glibc and on musl.",
     },
     Target {
         triple: "aarch64-unknown-linux-musl",
@@ -79,7 +79,7 @@ pub(crate) const TARGETS: &[Target] = &[
         platform: "FreeBSD",
         release: None,
         test: Some(Test::TypeCheck),
-        status: "**Not run:** only the crates nearest to the system have been type-checked.",
+        status: TYPE_CHECKED,
     },
     Target {
         triple: "x86_64-pc-windows-msvc",

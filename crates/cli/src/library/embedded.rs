@@ -6,9 +6,9 @@ use clap::ValueEnum;
 use std::path::Path;
 use std::{fs, io};
 
-const OTHER_BINARY: &str = "use a release of sqlrep for the application's processor, which serves \
-                            musl and glibc 2.28 or newer, or build sqlrep on the application's \
-                            platform";
+const OTHER_BINARY: &str = "for musl, or glibc 2.28 or newer, use a release of sqlrep for the \
+                            application's processor; otherwise build sqlrep on the application's \
+                            platform, or use `sqlrep mount`";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Libc {
