@@ -116,6 +116,12 @@ impl Forwarder {
     pub(super) async fn finish(self) {
         sleep(LINGER).await;
         self.accepting.abort();
+        // Without a successor, the waiting connections would only delay this supervisor's restart.
+        tokio::select! {
+            () = self.shared.wait_for_other_than(None) => {}
+            () = self.shared.open.closed() => return,
+            () = sleep(DRAIN_MAX) => return,
+        }
         self.shared.waiting.closed().await;
         tokio::select! {
             () = self.shared.open.closed() => {}

@@ -99,6 +99,7 @@ async fn a_connection_to_a_replaced_instance_is_reset() {
 #[tokio::test]
 async fn waiting_is_bounded_in_number_and_time_and_delays_a_stop() {
     let fixture = Fixture::new(1);
+    let _starting = fixture.activate(1);
     let began = Instant::now();
     let (mut first, _queued) = (fixture.connect().await, fixture.connect().await);
     fixture.wait_for_waiting(1).await;
@@ -108,6 +109,17 @@ async fn waiting_is_bounded_in_number_and_time_and_delays_a_stop() {
     fixture.forwarder.finish().await;
     assert!(began.elapsed() >= WAIT_MAX);
     assert_eq!(receive(&mut first).await, Err(ErrorKind::ConnectionReset));
+}
+
+#[tokio::test]
+async fn waiting_connections_delay_a_stop_only_briefly_without_a_successor() {
+    let fixture = Fixture::new(8);
+    let _client = fixture.connect().await;
+    fixture.wait_for_waiting(1).await;
+    tokio::time::pause();
+    let began = Instant::now();
+    fixture.forwarder.finish().await;
+    assert_eq!(began.elapsed().as_secs(), (LINGER + DRAIN_MAX).as_secs());
 }
 
 fn route(from: &str, to: &str, registered: &str, is_here: bool) -> Result<String, String> {
