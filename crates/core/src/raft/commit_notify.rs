@@ -6,8 +6,8 @@
 //! this saves the request and its response.
 //!
 //! A member that has sent a request to this node needs the commit index in order to act on the
-//! response. The delay is therefore skipped while such a request is pending. It is also skipped for
-//! entries that this node had already applied when it sent the response.
+//! response. The delay is therefore skipped while a recent request is pending. It is also skipped
+//! for entries that this node had already applied when it sent a response.
 //!
 //! Heartbeats also carry the commit index, and are not affected by this module.
 
@@ -16,29 +16,39 @@ use crate::LogIndex;
 use futures_util::stream::FusedStream;
 use futures_util::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Maximum delay of a commit notification. It is too short for a follower to consider itself
 /// lagging.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
+/// Time for which a pending request skips the delay. An older one has little to gain, and may wait
+/// for a rare event: a singleton's standby always has such a request.
+const URGENT_FOR: Duration = Duration::from_millis(20);
+
 /// A guard for a pending request from another member.
-pub(crate) struct PendingRequest<'a>(&'a CommitNotifier);
+pub(crate) struct PendingRequest<'a> {
+    urgency: &'a watch::Sender<Urgency>,
+    number: u64,
+}
 
 impl PendingRequest<'_> {
     /// Marks the request as completed, with `applied` as the last entry applied on this node.
     pub(crate) fn complete(self, applied: LogIndex) {
         let urgent_end = applied.next().0;
-        let CommitNotifier(urgency) = self.0;
-        urgency.send_modify(|urgency| urgency.urgent_end = urgency.urgent_end.max(urgent_end));
+        self.urgency
+            .send_modify(|urgency| urgency.urgent_end = urgency.urgent_end.max(urgent_end));
     }
 }
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        let CommitNotifier(urgency) = self.0;
-        urgency.send_modify(|urgency| urgency.pending_requests -= 1);
+        self.urgency.send_modify(|urgency| {
+            urgency.pending.remove(&self.number);
+        });
     }
 }
 
@@ -46,25 +56,30 @@ impl Drop for PendingRequest<'_> {
 #[derive(Default)]
 pub(crate) struct CommitNotifier(watch::Sender<Urgency>);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Urgency {
-    /// Number of pending requests from other members.
-    pending_requests: usize,
+    /// When each pending request from another member arrived, numbered in the order of arrival.
+    pending: BTreeMap<u64, Instant>,
     /// One past the last entry whose commit must be announced immediately.
     urgent_end: u64,
 }
 
 impl Urgency {
     fn is_urgent(&self, committed: u64) -> bool {
-        self.pending_requests > 0 || self.urgent_end >= committed
+        let newest = self.pending.values().next_back();
+        self.urgent_end >= committed || newest.is_some_and(|since| since.elapsed() < URGENT_FOR)
     }
 }
 
 impl CommitNotifier {
     /// Registers a request from another member. It is pending until the returned guard is dropped.
     pub(crate) fn begin_request(&self) -> PendingRequest<'_> {
-        self.0.send_modify(|urgency| urgency.pending_requests += 1);
-        PendingRequest(self)
+        let (urgency, mut number) = (&self.0, 0);
+        urgency.send_modify(|Urgency { pending, .. }| {
+            number = pending.keys().next_back().map_or(0, |newest| newest + 1);
+            pending.insert(number, Instant::now());
+        });
+        PendingRequest { urgency, number }
     }
 
     /// Waits until a follower may urgently need a commit index newer than `announced`.
@@ -116,9 +131,8 @@ mod tests {
     use super::super::{Command, RaftEntry, log_id, vote_in};
     use super::*;
     use crate::{EntryId, NodeId, Term, Vote};
-    use futures_util::stream;
+    use futures_util::{FutureExt, stream};
     use openraft::EntryPayload;
-    use tokio::time::Instant;
 
     fn id(index: u64) -> EntryId {
         EntryId {
@@ -213,5 +227,30 @@ mod tests {
             collect_sent(&commit_notifier, input()).await,
             [(1, 4, 0), (10, 5, 1)]
         );
+    }
+
+    /// A singleton's standby always has a request that waits at the leader.
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_keeps_waiting_stops_hurrying_commits() {
+        let commit_notifier = CommitNotifier::default();
+        let input = || vec![(0, request(4, None)), (1, request(4, Some(5)))];
+        let waiting = commit_notifier.begin_request();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(collect_sent(&commit_notifier, input()).await, [(1, 4, 1)]);
+        assert!(
+            (commit_notifier
+                .wait_until_urgent(LogIndex(4))
+                .now_or_never())
+            .is_none()
+        );
+
+        let recent = commit_notifier.begin_request();
+        let hurried = [(0, 4, 0), (1, 4, 1)];
+        assert_eq!(collect_sent(&commit_notifier, input()).await, hurried);
+        drop(recent);
+        assert_eq!(collect_sent(&commit_notifier, input()).await, [(1, 4, 1)]);
+
+        waiting.complete(LogIndex(4));
+        assert_eq!(collect_sent(&commit_notifier, input()).await, hurried);
     }
 }
