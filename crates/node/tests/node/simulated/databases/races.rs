@@ -18,9 +18,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 const NAMES: [&str; 5] = ["default", "a", "b", "c", "d"];
+
+/// A run has at least this many faults, and more than this many acknowledged writes.
+const FAULTS: usize = 8;
+const WRITES: usize = 100;
 
 thread_local! {
     static TURNS: Cell<u32> = const { Cell::new(0) };
@@ -36,6 +41,8 @@ struct Ledger {
 struct Race {
     random: SimulatedEntropy,
     admins: RefCell<Vec<Arc<dyn Admin>>>,
+    /// Notified when a node starts again after a power loss.
+    restarts: [Notify; 3],
     ledger: RefCell<Ledger>,
     backup: Arc<MemoryStore>,
     next: Cell<i64>,
@@ -47,8 +54,16 @@ impl Race {
         usize::try_from(self.random.next() % limit as u64).unwrap()
     }
 
-    fn admin(&self) -> Arc<dyn Admin> {
-        self.admins.borrow()[self.below(3)].clone()
+    /// Runs `work` on any node. A restart of that node ends it, as it would end a connection. The
+    /// handles of the earlier run would otherwise keep the caller waiting for a leader.
+    async fn on_any_node<T>(&self, work: impl AsyncFnOnce(&dyn Admin) -> Option<T>) -> Option<T> {
+        let at = self.below(3);
+        let admin = self.admins.borrow()[at].clone();
+        tokio::select! {
+            biased;
+            () = self.restarts[at].notified() => None,
+            result = timeout(LIMIT, work(&*admin)) => result.ok().flatten(),
+        }
     }
 
     async fn pause(&self, millis_max: usize) {
@@ -56,8 +71,8 @@ impl Race {
     }
 
     /// Returns whether the write is known to have taken effect, or known not to.
-    async fn write(&self, name: &str, x: i64) -> Option<bool> {
-        let Ok(database) = self.admin().catalog()?.open(name).await else {
+    async fn write(admin: &dyn Admin, name: &str, x: i64) -> Option<bool> {
+        let Ok(database) = admin.catalog()?.open(name).await else {
             return Some(false);
         };
         let insert = request_of(&[&format!(
@@ -94,7 +109,8 @@ impl Race {
                 NAMES[self.below(NAMES.len())],
                 self.next.replace(self.next.get() + 1),
             );
-            match timeout(LIMIT, self.write(name, x)).await.ok().flatten() {
+            let write = async |admin: &dyn Admin| Self::write(admin, name, x).await;
+            match self.on_any_node(write).await {
                 Some(true) => drop(self.ledger.borrow_mut().acknowledged.insert(x, name)),
                 Some(false) => drop(self.ledger.borrow_mut().rejected.insert(x)),
                 None => {}
@@ -105,8 +121,7 @@ impl Race {
 
     /// Gives a name to a new database. Only this task changes that name, and nothing is purged that
     /// had a write, so each write must end up in a database whose last name starts with it.
-    async fn replace(&self, name: &str, number: usize) -> Option<()> {
-        let admin = self.admin();
+    async fn replace(&self, admin: &dyn Admin, name: &str, number: usize) -> Option<()> {
         let catalog = admin.catalog()?;
         match self.below(4) {
             0 => catalog
@@ -130,7 +145,8 @@ impl Race {
     async fn run_operator(&self, name: &str) {
         for number in (0..).take_while(|_| !self.is_over.get()) {
             self.pause(2500).await;
-            timeout(LIMIT, self.replace(name, number)).await.ok();
+            let replace = async |admin: &dyn Admin| self.replace(admin, name, number).await;
+            self.on_any_node(replace).await;
         }
     }
 
@@ -138,15 +154,15 @@ impl Race {
     async fn run_auditor(&self) {
         while !self.is_over.get() {
             self.pause(2000).await;
-            let (admin, written) = (self.admin(), self.ledger.borrow().acknowledged.clone());
-            let stored = async {
+            let written = self.ledger.borrow().acknowledged.clone();
+            let stored = async |admin: &dyn Admin| {
                 admin.catalog()?.list().await.ok()?;
                 admin
                     .backed_up(admin.applied_index()?, Duration::from_secs(5))
                     .await
                     .ok()
             };
-            if timeout(LIMIT, stored).await.ok().flatten().is_some() {
+            if self.on_any_node(stored).await.is_some() {
                 let all = restore_all(&self.backup).await;
                 let stored = BTreeSet::from_iter(all.into_iter().flat_map(|it| it.3));
                 assert_eq!(written.keys().find(|x| !stored.contains(x)), None);
@@ -183,7 +199,12 @@ impl Race {
     }
 
     async fn run_faults(&self, world: &mut World, nodes: &mut Vec<Node>) {
-        for _ in 0..8 {
+        for fault in 0..2 * FAULTS {
+            // A seed doesn't fix the order in which tokio wakes tasks, and in some runs the faults
+            // leave little time with a leader.
+            if fault >= FAULTS && self.ledger.borrow().acknowledged.len() > WRITES {
+                break;
+            }
             self.pause(1500).await;
             let at = self.below(3);
             let status = nodes[at].status();
@@ -214,6 +235,7 @@ impl Race {
                     self.pause(3000).await;
                     nodes.insert(at, world.start_one(at).await.unwrap());
                     self.admins.borrow_mut()[at] = nodes[at].admin();
+                    self.restarts[at].notify_waiters();
                 }
             }
         }
@@ -251,7 +273,7 @@ impl Race {
         }
         let ledger = self.ledger.take();
         assert!(
-            ledger.acknowledged.len() > 100,
+            ledger.acknowledged.len() > WRITES,
             "{}",
             ledger.acknowledged.len()
         );
@@ -291,6 +313,7 @@ async fn race(seed: u64) {
     let race = Race {
         random: SimulatedEntropy::new(seed),
         admins: RefCell::new(nodes.iter().map(Node::admin).collect()),
+        restarts: Default::default(),
         ledger: RefCell::default(),
         backup,
         next: Cell::new(1),
