@@ -3,11 +3,12 @@
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::command::{Run, program, sqlrep};
-use crate::process::NodeProcess;
+use crate::process::{NodeProcess, free_addresses};
 use crate::waiting::until;
 use rustix::process::{Pid, test_kill_process};
 use serde_json::{Value, json};
 use sqlrep_launcher::{Process, Signal};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -131,6 +132,20 @@ fn status_reports_the_leader_and_the_members() {
     });
 }
 
+/// Reserves consecutive ports for a cluster of three nodes, and returns the first.
+///
+/// A cluster that is restarted needs them. With `--port=0`, its reservation would end when it first
+/// exits, and another test could receive the ports that it has saved.
+fn reserve_ports() -> u16 {
+    let port = |address: &String| address.parse::<SocketAddr>().unwrap().port();
+    loop {
+        let ports = Vec::from_iter(free_addresses(6).iter().map(port));
+        if ports.iter().copied().eq(ports[0]..ports[0] + 6) {
+            return ports[0];
+        }
+    }
+}
+
 /// A running `sqlrep cluster` process, with its standard output redirected to a file.
 struct LocalCluster {
     process: Process,
@@ -139,12 +154,12 @@ struct LocalCluster {
 }
 
 impl LocalCluster {
-    fn start(temp_dir: &Path, arguments: &[&str]) -> Self {
+    fn start(temp_dir: &Path, port: u16, arguments: &[&str]) -> Self {
         let printed = temp_dir.join("printed");
         let out = std::fs::File::create(&printed).unwrap();
         let mut command = program();
         command
-            .args(["cluster", "--port=0"])
+            .args(["cluster", &format!("--port={port}")])
             .current_dir(temp_dir)
             .args(arguments)
             .env("TMPDIR", temp_dir)
@@ -211,7 +226,7 @@ fn local_cluster_works_as_printed_and_cleans_up() {
     for nodes in [1, 3] {
         let temp_dir = tempfile::tempdir().unwrap();
         let count = format!("--nodes={nodes}");
-        let mut local = LocalCluster::start(temp_dir.path(), &[&count]);
+        let mut local = LocalCluster::start(temp_dir.path(), 0, &[&count]);
         let printed = local.printed();
         let all = addresses(&printed);
         assert_eq!(all.len(), nodes, "{printed}");
@@ -246,10 +261,10 @@ fn local_cluster_keeps_an_explicit_data_directory_and_its_ports() {
     let data = temp_dir.path().join("data");
     let data_dir = format!("--data-dir={}", data.display());
     let mut before = Vec::new();
-    for round in 1..=2 {
-        // The directory keeps the mode of the first round.
+    for (round, port) in [(1, reserve_ports()), (2, 0)] {
+        // The directory keeps the mode and the ports of the first round.
         let flags = &["--mode=statement", "--nodes=3", &data_dir][round - 1..];
-        let mut local = LocalCluster::start(temp_dir.path(), flags);
+        let mut local = LocalCluster::start(temp_dir.path(), port, flags);
         let printed = local.printed();
         let client = curl(&printed);
         assert_eq!(client.status()["sqlrep"]["mode"], "statement");
@@ -277,8 +292,9 @@ for sql in sys.argv[2].split(';'):
     for row in db.execute(sql): print(*row)";
     let temp_dir = tempfile::tempdir().unwrap();
     let directory = temp_dir.path();
+    let port = reserve_ports();
     for round in 1..=2 {
-        let mut local = LocalCluster::start(directory, &["--data-dir=demo"]);
+        let mut local = LocalCluster::start(directory, port, &["--data-dir=demo"]);
         let printed = local.printed();
         assert_eq!(curl(&printed).status()["store"]["raft"]["state"], "Leader");
         let tour = Vec::from_iter(printed.lines().filter(|line| line.contains(" demo/")));
