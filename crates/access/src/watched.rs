@@ -5,10 +5,11 @@
 //! key, the previous value stays in effect.
 //!
 //! Deriving a key from a secret is as slow as hashing a password. Async code should therefore use
-//! [`current`](Watched::current), which doesn't block its thread.
+//! [`current`](Watched::current) or [`latest`](Watched::latest), which don't block its thread.
 
 use crate::AccessError;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
@@ -33,7 +34,11 @@ impl<T> Clone for Watched<T> {
 struct Inner<T> {
     files: Vec<PathBuf>,
     build: Builder<T>,
+    /// It stays locked while the files are read.
     state: Mutex<State<T>>,
+    /// A copy of the state's value.
+    latest: Mutex<Arc<T>>,
+    is_checking: AtomicBool,
 }
 
 struct State<T> {
@@ -74,7 +79,9 @@ impl<T> Watched<T> {
         Ok(Self(Arc::new(Inner {
             files,
             build: Box::new(build),
+            latest: Mutex::new(state.value.clone()),
             state: Mutex::new(state),
+            is_checking: AtomicBool::new(false),
         })))
     }
 
@@ -105,7 +112,26 @@ impl<T> Watched<T> {
         let inner = self.0.clone();
         let reloaded = tokio::task::spawn_blocking(move || inner.get()).await;
         // If the reload panicked or the runtime is shutting down, keep the previous value.
-        reloaded.unwrap_or_else(|_| self.0.state().value.clone())
+        reloaded.unwrap_or_else(|_| self.0.latest().clone())
+    }
+
+    /// Like [`current`](Self::current), but returns the previous value instead of waiting for the
+    /// check. Outside a runtime, it blocks like [`get`](Self::get).
+    pub(crate) fn latest(&self) -> Arc<T>
+    where
+        T: Send + Sync + 'static,
+    {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+            return self.get();
+        };
+        if self.0.cached().is_none() && !self.0.is_checking.swap(true, Ordering::Relaxed) {
+            let inner = self.0.clone();
+            runtime.spawn_blocking(move || {
+                inner.get();
+                inner.is_checking.store(false, Ordering::Relaxed);
+            });
+        }
+        self.0.latest().clone()
     }
 }
 
@@ -113,6 +139,10 @@ impl<T> Inner<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
         // Poisoning is harmless: a reload that panics hasn't modified the state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn latest(&self) -> MutexGuard<'_, Arc<T>> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the cached value, unless a check is due or in progress.
@@ -144,6 +174,7 @@ impl<T> Inner<T> {
             Ok(value) => {
                 tracing::info!(file, "reloaded a changed file");
                 (state.value, state.stamps) = (Arc::new(value), now);
+                *self.latest() = state.value.clone();
                 state.last_error.clear();
             }
             Err(error) => {
@@ -185,5 +216,20 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         tokio::time::advance(CHECK_INTERVAL).await;
         assert_eq!(*watched.get(), 55555);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn latest_value_does_not_wait_for_a_file_that_hangs() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (contents, reads) = std::sync::mpsc::channel();
+        let reads = Mutex::new(reads);
+        contents.send(1).unwrap();
+        let read = move || Ok(reads.lock().unwrap().recv().unwrap());
+        let watched = Watched::new([file.path()], read).unwrap();
+        std::fs::write(file.path(), "changed").unwrap();
+        tokio::time::advance(CHECK_INTERVAL).await;
+        assert_eq!([*watched.latest(), *watched.latest()], [1, 1]);
+        contents.send(2).unwrap();
+        assert_eq!([*watched.current().await, *watched.latest()], [2, 2]);
     }
 }

@@ -47,6 +47,7 @@ pub mod initial_data;
 mod inline;
 mod invariant;
 mod job;
+mod lazy_worker;
 mod lineage;
 mod machine;
 mod mirror;

@@ -61,11 +61,13 @@ impl JoinAuthorizer for UserJoinAuthorizer {
         ))
     }
 
+    // Raft's thread calls these two. The node checks the file every few seconds in any case.
     fn prove(&self, to: NodeId) -> Vec<u8> {
-        self.users.prove(&to.get().to_le_bytes())
+        self.users.prove_without_waiting(&to.get().to_le_bytes())
     }
 
     fn verify(&self, own: NodeId, proof: &[u8]) -> bool {
-        self.users.verify(&own.get().to_le_bytes(), proof)
+        self.users
+            .verify_without_waiting(&own.get().to_le_bytes(), proof)
     }
 }

@@ -178,10 +178,25 @@ impl Users {
         hmac::verify(&self.table.get().key, audience, proof).is_ok()
     }
 
+    /// Like [`prove`](Self::prove), but doesn't wait for a check of the file that is due.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn prove_without_waiting(&self, audience: &[u8]) -> Vec<u8> {
+        let proof = hmac::sign(&self.table.latest().key, audience);
+        proof.as_ref().to_vec()
+    }
+
+    /// Like [`verify`](Self::verify), but doesn't wait for a check of the file that is due.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn verify_without_waiting(&self, audience: &[u8], proof: &[u8]) -> bool {
+        hmac::verify(&self.table.latest().key, audience, proof).is_ok()
+    }
+
     /// Returns whether a node with these credentials may join as a voter or as a read replica. The
     /// password may be the stored hash itself, which the joining node has in its own users file.
     pub async fn admit(&self, credentials: Option<&Credentials>, voter: bool) -> bool {
-        let table = self.table.get();
+        let table = self.table.current().await;
         // Any one of these permissions is sufficient.
         let needs: &[Permission] = match voter {
             true => &[Permission::Join],

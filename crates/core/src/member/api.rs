@@ -12,6 +12,7 @@ use crate::{
     ReadBound, ReadError, ReadLevel, ReadPermit, StateMachine, WriteError,
 };
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -350,10 +351,13 @@ impl<M: StateMachine> Member<M> {
     }
 
     /// Sets the function that is called with an entry before any node can expose it, as long as
-    /// this node has a lease. The function must not call the member. It returns how long readers
-    /// may still use an older state, and the entry is delayed by that time.
+    /// this node has a lease. The function must neither block nor call the member. If readers may
+    /// still use an older state, it returns a future that delays the entry until none can.
     #[doc(hidden)]
-    pub fn observe_frontier(&self, observer: impl Fn(EntryId) -> Duration + Send + 'static) {
+    pub fn observe_frontier(
+        &self,
+        observer: impl Fn(EntryId) -> Option<BoxFuture<'static, ()>> + Send + 'static,
+    ) {
         self.inner.state.frontier.set_observer(Box::new(observer));
     }
 

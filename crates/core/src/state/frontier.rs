@@ -9,13 +9,15 @@
 //! reads when the first entry of a later term is applied.
 
 use crate::EntryId;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// Tells the readers outside this member that their states are outdated unless they contain an
-/// entry. Returns how long some of them may take to notice, which is normally zero.
-pub(crate) type Observer = Box<dyn Fn(EntryId) -> Duration + Send>;
+/// entry. If there are such readers, it returns a future that ends once all of them have noticed.
+pub(crate) type Observer = Box<dyn Fn(EntryId) -> Option<BoxFuture<'static, ()>> + Send>;
+
+type Notice = Shared<BoxFuture<'static, ()>>;
 
 #[derive(Default)]
 pub(crate) struct Frontier(Mutex<State>);
@@ -24,8 +26,8 @@ pub(crate) struct Frontier(Mutex<State>);
 struct State {
     entry: Option<EntryId>,
     observer: Option<Observer>,
-    /// The time at which the readers that the observer failed to reach will have stopped.
-    settled: Option<Instant>,
+    /// The observer's result for `entry`, which covers all earlier entries too.
+    notice: Option<Notice>,
 }
 
 impl Frontier {
@@ -43,23 +45,20 @@ impl Frontier {
 
     /// Returns once no read can begin on a state before `entry`.
     pub(crate) async fn raise(&self, entry: Option<EntryId>) {
-        if let Some(settled) = self.notify(entry) {
-            tokio::time::sleep_until(settled).await;
+        if let Some(notice) = self.notify(entry) {
+            notice.await;
         }
     }
 
     /// The observer runs under the lock, so that a second caller can't overtake it.
-    fn notify(&self, entry: Option<EntryId>) -> Option<Instant> {
+    fn notify(&self, entry: Option<EntryId>) -> Option<Notice> {
         let mut state = self.state();
         if let Some(entry) = entry.filter(|_| entry > state.entry) {
             state.entry = Some(entry);
-            let delay = state.observer.as_ref().map(|observer| observer(entry));
-            if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
-                state.settled = Some(Instant::now() + delay);
-            }
+            let notice = state.observer.as_ref().and_then(|observer| observer(entry));
+            state.notice = notice.map(FutureExt::shared);
         }
-        state.settled.take_if(|settled| *settled <= Instant::now());
-        state.settled
+        state.notice.clone()
     }
 }
 
@@ -67,12 +66,14 @@ impl Frontier {
 mod tests {
     use super::*;
     use crate::{LogIndex, Term};
+    use std::time::Duration;
+    use tokio::time::{Instant, sleep};
 
     /// Rule 48: if readers can't be notified, every acknowledgement waits until they have stopped.
     #[tokio::test(start_paused = true)]
     async fn readers_that_cannot_be_notified_are_waited_for() {
         let (frontier, delay) = (Frontier::default(), Duration::from_millis(100));
-        frontier.set_observer(Box::new(move |_| delay));
+        frontier.set_observer(Box::new(move |_| Some(Box::pin(sleep(delay)))));
         let (term, index) = (Term(1), LogIndex(5));
         let raise = async || {
             let began = Instant::now();

@@ -107,7 +107,8 @@ async fn observer_is_told_before_any_node_exposes_an_entry() {
         let lab = Lab::form((size, 0), 1, |_, _| {}).await;
         obtain_lease(lab.node(holder)).await;
         // The observer reports that it needs time, in which no node may apply the entry.
-        lab.node(holder).member.observe_frontier(|_| 50 * MS);
+        let member = &lab.node(holder).member;
+        member.observe_frontier(|_| Some(Box::pin(sleep(50 * MS))));
         let check = async {
             sleep(40 * MS).await;
             for node in &lab.nodes {

@@ -6,6 +6,7 @@
 //! A reloaded backup key begins to encrypt only when the other voters have it, so that any of them
 //! can continue the backup. Each node decides that for itself.
 
+use crate::lazy_worker::LazyWorker;
 use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers};
 use crate::{JoinAuthorizer, NodeOptions};
 use futures_util::future::join_all;
@@ -79,9 +80,16 @@ impl Secrets {
         all
     }
 
-    pub(crate) async fn compare(self: Arc<Self>, peers: Peers) {
-        while self.fingerprints() != NEITHER {
+    /// `inspector` checks the files, because this task runs on Raft's thread.
+    pub(crate) async fn compare(self: Arc<Self>, peers: Peers, inspector: Arc<LazyWorker>) {
+        while self.door.is_some() || self.keyring().is_some() {
             tokio::time::sleep(INTERVAL).await;
+            let secrets = self.clone();
+            let own = match inspector.submit(move || secrets.fingerprints()).await {
+                None => continue,
+                Some(NEITHER) => return,
+                Some(own) => own,
+            };
             let status = peers.member.status();
             let leads = status.leader == Some(peers.node);
             let votes = |node: &NodeId| status.members.get(node).is_some_and(|it| it.voter);
@@ -94,7 +102,7 @@ impl Secrets {
             let found = join_all(
                 others
                     .into_iter()
-                    .map(|node| self.differences(&peers, node, leads)),
+                    .map(|node| differences(own, &peers, node, leads)),
             )
             .await;
             *self.problems.lock() = found.concat();
@@ -121,23 +129,28 @@ impl Secrets {
             );
         }
     }
+}
 
-    async fn differences(&self, peers: &Peers, node: NodeId, leads: bool) -> Vec<Problem> {
-        let theirs = match request_fingerprints(peers, node).await {
-            Some(it) if leads || it == NEITHER => it,
-            // An unreachable member is a problem of its own.
-            _ => return Vec::new(),
-        };
-        let all = self.fingerprints().into_iter().zip(theirs).zip(MEANINGS);
-        all.filter(|((own, theirs), _)| own != theirs)
-            .map(|(_, (kind, what))| {
-                kind.with(format!(
-                    "the nodes {} and {node} have different {what}",
-                    peers.node
-                ))
-            })
-            .collect()
-    }
+async fn differences(
+    own: [Option<u64>; 2],
+    peers: &Peers,
+    node: NodeId,
+    leads: bool,
+) -> Vec<Problem> {
+    let theirs = match request_fingerprints(peers, node).await {
+        Some(it) if leads || it == NEITHER => it,
+        // An unreachable member is a problem of its own.
+        _ => return Vec::new(),
+    };
+    let all = own.into_iter().zip(theirs).zip(MEANINGS);
+    all.filter(|((own, theirs), _)| own != theirs)
+        .map(|(_, (kind, what))| {
+            kind.with(format!(
+                "the nodes {} and {node} have different {what}",
+                peers.node
+            ))
+        })
+        .collect()
 }
 
 async fn request_fingerprints(peers: &Peers, node: NodeId) -> Option<[Option<u64>; 2]> {

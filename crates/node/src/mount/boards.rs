@@ -5,8 +5,9 @@
 //! same lock. A client that sees an unchanged counter has therefore missed nothing that another
 //! client has seen.
 //!
-//! Invariant (safety rule 48: read leases): the counter for linearizable reads is 0 unless its
-//! state contains the frontier.
+//! Invariant (safety rule 48: read leases): an entry waits until the counter for linearizable reads
+//! is 0 or its state contains that entry, or until no client can reuse its pin. A worker clears the
+//! counter, because a write to the file can hang (safety rule 52: stalled disks).
 //!
 //! # Memory ordering
 //!
@@ -21,9 +22,11 @@
 //!   an older counter. A client relies on only one of the two words, and only one byte of a slot
 //!   ever changes.
 
+use super::reuse::Reuse;
 use super::stopped;
 use crate::machine::Member;
 use sqlrep_core::{EntryId, LogIndex, Term};
+use sqlrep_env::Lock;
 use sqlrep_pages_wire::board;
 use sqlrep_store::{Checksum, Pin, PinKind, Store};
 use std::collections::BTreeMap;
@@ -74,12 +77,8 @@ struct State {
     /// The generation and checksum that `counter` stands for, or `None` if pins must not be reused.
     current: Option<(u64, Checksum)>,
     counter: u64,
-    /// The newest entry that any node may have exposed.
-    frontier: Option<EntryId>,
     /// The position of `current`, while linearizable reads may reuse it.
     leased: Option<EntryId>,
-    /// The time until which a client may reuse a pin for linearizable reads.
-    reused_until: Option<Instant>,
     /// The newest commit that has been reported to a client.
     required: LogIndex,
 }
@@ -87,6 +86,8 @@ struct State {
 pub(super) struct Boards {
     store: Arc<Store>,
     state: Mutex<State>,
+    /// It may be locked while `state` is, but not the other way around.
+    reuse: Lock<Reuse>,
     /// Notified whenever [`State::is_unused`] may have become false.
     used: Notify,
 }
@@ -165,8 +166,12 @@ impl State {
 
 impl Boards {
     pub(super) fn new(store: Arc<Store>) -> Self {
-        let (state, used) = (Mutex::default(), Notify::new());
-        Self { store, state, used }
+        Self {
+            store,
+            state: Mutex::default(),
+            reuse: Lock::default(),
+            used: Notify::new(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -242,29 +247,46 @@ impl Boards {
             index: LogIndex(position.index),
         });
         let position = position.max(applied);
-        let is_leased = remaining >= board::LEASE && position >= state.frontier;
+        let reused_until = self.reuse.lock().until;
+        let is_leased = remaining >= board::LEASE && self.reuse.lock().offer(position);
         if is_leased {
             state.leased = position;
         }
         let counter = state.write_counters();
-        let counter = if is_leased { counter } else { 0 };
-        if counter != 0 {
-            state.reused_until = Some(Instant::now() + board::LEASE);
+        self.record_offer(&state);
+        if !is_leased || counter == 0 {
+            self.reuse.lock().until = reused_until;
+            return (Arc::new(pin), 0);
         }
         (Arc::new(pin), counter)
     }
 
-    /// Stops linearizable reads from reusing a state that lacks `entry`. Returns the time for which
-    /// they may still do so, if a board can't be written.
-    pub(super) fn raise_frontier(&self, entry: EntryId) -> Duration {
-        let mut state = self.state();
-        state.frontier = Some(entry);
-        if state.leased.take_if(|leased| *leased < entry).is_some() {
-            state.write_counters();
+    /// Records what the boards offer to linearizable reads. Returns false if that is unknown,
+    /// because a write has failed.
+    fn record_offer(&self, state: &State) -> bool {
+        let is_known = state.boards.values().all(|board| board.written.is_some());
+        if is_known {
+            self.reuse.lock().offered = state.leased;
         }
-        let has_failed = state.boards.values().any(|board| board.written.is_none());
-        let reused_until = state.reused_until.filter(|_| has_failed);
-        reused_until.map_or(Duration::ZERO, |end| end.duration_since(Instant::now()))
+        is_known
+    }
+
+    /// Offers no more states that lack `entry` to linearizable reads. If one may still be on offer,
+    /// returns the time until which clients may reuse it. This call doesn't block.
+    pub(super) fn raise_frontier(&self, entry: EntryId) -> Option<Instant> {
+        let mut reuse = self.reuse.lock();
+        let is_outdated = reuse.raise_frontier(entry);
+        is_outdated.then(|| reuse.until.unwrap_or_else(Instant::now))
+    }
+
+    /// Withdraws the offer of a state that lacks the frontier. Returns false if a board can't be
+    /// written.
+    pub(super) fn withdraw_outdated(&self) -> bool {
+        let mut state = self.state();
+        let frontier = self.reuse.lock().frontier;
+        state.leased.take_if(|leased| Some(*leased) < frontier);
+        state.write_counters();
+        self.record_offer(&state)
     }
 
     /// Stops clients from reusing their pins if the pages have changed. The next pin gets a new

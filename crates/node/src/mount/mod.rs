@@ -60,6 +60,7 @@ mod line;
 mod placement;
 mod reading;
 mod reclaims;
+mod reuse;
 mod roster;
 mod sending;
 mod service;

@@ -77,10 +77,7 @@ impl PageService {
                 mounts.node.add_leased(&boards);
                 // The member owns the observer, and `node` owns a handle of the member.
                 let node = Arc::downgrade(&mounts.node);
-                member.observe_frontier(move |entry| {
-                    node.upgrade()
-                        .map_or(Duration::ZERO, |node| node.raise_frontier(entry))
-                });
+                member.observe_frontier(move |entry| node.upgrade()?.raise_frontier(entry));
             }
             tokio::spawn(alarm.watch(boards::maintain(member, boards, board, stopping)));
         }

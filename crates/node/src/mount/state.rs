@@ -10,14 +10,16 @@ use super::reading::PageReader;
 use super::supervisors::Supervisors;
 use super::unreplicated::Unreplicated;
 use super::workers::PageWorkers;
+use crate::lazy_worker::LazyWorker;
 use crate::peer::Peers;
 use crate::requests::Gate;
 use crate::storage::Storage;
+use futures_util::future::BoxFuture;
 use sqlrep_core::{EntryId, NodeId};
 use sqlrep_disk::Disk;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::Duration;
+use tokio::time::{sleep_until, timeout_at};
 
 /// The mounts of one database.
 pub(crate) struct Mounts {
@@ -41,6 +43,7 @@ pub(crate) struct NodeMounts {
     databases: Mutex<Vec<Weak<Mounts>>>,
     /// The boards of the databases that are mounted with leases.
     leased: Mutex<Vec<Weak<Boards>>>,
+    board_worker: LazyWorker,
     is_mounted: OnceLock<()>,
     has_chains: OnceLock<()>,
     /// Each transaction that has had the writer keeps a clone.
@@ -82,6 +85,7 @@ impl NodeMounts {
             workers,
             databases: Mutex::default(),
             leased: Mutex::default(),
+            board_worker: LazyWorker::new("boards", storage.env().executor.clone()),
             is_mounted: OnceLock::new(),
             has_chains: OnceLock::new(),
             writers: Arc::default(),
@@ -123,14 +127,27 @@ impl NodeMounts {
         lock(&self.leased).push(Arc::downgrade(boards));
     }
 
-    /// See [`Boards::raise_frontier`].
-    pub(super) fn raise_frontier(&self, entry: EntryId) -> Duration {
-        let leased = lock(&self.leased);
-        let delays = leased
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(|it| it.raise_frontier(entry));
-        delays.max().unwrap_or_default()
+    /// Stops linearizable reads from reusing a state that lacks `entry`. If any may do so, returns
+    /// a future that ends once the boards are cleared, or else once the clients' pins have expired.
+    pub(super) fn raise_frontier(&self, entry: EntryId) -> Option<BoxFuture<'static, ()>> {
+        let mut outdated = Vec::new();
+        let mut reused_until = None;
+        for boards in lock(&self.leased).iter().filter_map(Weak::upgrade) {
+            if let Some(until) = boards.raise_frontier(entry) {
+                reused_until = reused_until.max(Some(until));
+                outdated.push(boards);
+            }
+        }
+        let reused_until = reused_until?;
+        let withdrawn = self.board_worker.submit(move || {
+            let failures = outdated.iter().filter(|it| !it.withdraw_outdated());
+            failures.count() == 0
+        });
+        Some(Box::pin(async move {
+            if timeout_at(reused_until, withdrawn).await != Ok(Some(true)) {
+                sleep_until(reused_until).await;
+            }
+        }))
     }
 
     /// See [`sqlrep_core::PeerService::favorite`].

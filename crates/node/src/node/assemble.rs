@@ -8,6 +8,7 @@ use crate::cluster::{ClusterUsers, Members, Probes, Roles, Secrets, SettingsChan
 use crate::extensions::ExtensionState;
 use crate::files::{Downloads, ScratchSpace};
 use crate::initial_data::InitialState;
+use crate::lazy_worker::LazyWorker;
 use crate::mount::NodeMounts;
 use crate::peer::{AdvertisedAddresses, Description, Peers};
 use crate::requests::Gate;
@@ -77,6 +78,7 @@ pub(super) fn node_service(
             was_member,
         )),
         secrets: Arc::new(Secrets::new(options)),
+        inspector: Arc::new(LazyWorker::new("inspector", opened.env.executor.clone())),
         probes: Probes::new(peers.clone(), storage, gate, settings.clone()),
         database,
         peers,

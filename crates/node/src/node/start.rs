@@ -178,7 +178,10 @@ fn run(
     )));
     spawn(Box::pin(watcher.run()));
     spawn(Box::pin(service.users.clone().watch_start()));
-    spawn(Box::pin(service.secrets.clone().compare(peers.clone())));
+    let secrets = service.secrets.clone();
+    spawn(Box::pin(
+        secrets.compare(peers.clone(), service.inspector.clone()),
+    ));
     spawn(Box::pin(service.roles.clone().run()));
     spawn(Box::pin(service.tenants.clone().close_unbound()));
     spawn(Box::pin(service.tenants.clone().purge_expired()));

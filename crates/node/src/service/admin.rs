@@ -10,6 +10,7 @@ use crate::cluster::{
     ClusterUsers, Members, Probes, Roles, Secrets, SettingsChanges, checkpoint_all,
 };
 use crate::files::find_missing_parts;
+use crate::lazy_worker::LazyWorker;
 use crate::peer::{Peers, advertised};
 use crate::session::SessionRouter;
 use sqlrep_async_impl::async_impl;
@@ -31,6 +32,8 @@ pub(crate) struct NodeService {
     pub(crate) settings: Arc<SettingsChanges>,
     pub(crate) users: Arc<ClusterUsers>,
     pub(crate) secrets: Arc<Secrets>,
+    /// Inspects files for the tasks on Raft's thread.
+    pub(crate) inspector: Arc<LazyWorker>,
     pub(crate) probes: Probes,
     pub(crate) problems: Problems,
     pub(crate) roles: Arc<Roles>,

@@ -132,7 +132,7 @@ impl PeerService for PeerHandler {
 }
 
 async fn dispatch(
-    service: &NodeService,
+    service: &Arc<NodeService>,
     database: &DatabaseService,
     request: PeerRequest,
 ) -> PeerResponse {
@@ -167,9 +167,10 @@ async fn dispatch(
         PeerRequest::Changes(call) => PeerResponse::Changes(extras.feed.serve(call).await),
         PeerRequest::HasWriter => PeerResponse::HasWriter(extras.mounts.has_writer()),
         PeerRequest::FreeBytes => PeerResponse::FreeBytes(extras.mounts.free_bytes().await),
-        PeerRequest::Monitor(call) => {
-            PeerResponse::Monitor(Box::pin(service.serve_monitor(call)).await)
-        }
+        PeerRequest::Monitor(call) => match Box::pin(service.serve_peer_monitor(call)).await {
+            Some(response) => PeerResponse::Monitor(response),
+            None => PeerResponse::Rejected("the node's file system doesn't respond".to_owned()),
+        },
         PeerRequest::Role => PeerResponse::Role(service.roles.offer()),
         PeerRequest::LegacyAddress => members.advertised.respond_legacy(),
         PeerRequest::Address { protocol } => members.advertised.respond(&protocol),

@@ -15,6 +15,7 @@ use sqlrep_service::monitor::{
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl NodeService {
@@ -27,8 +28,37 @@ impl NodeService {
         }
     }
 
+    /// Responds to a call on Raft's thread, which must not inspect files. Returns `None` if too
+    /// many such calls are waiting.
+    pub(super) async fn serve_peer_monitor(
+        self: &Arc<Self>,
+        call: MonitorCall,
+    ) -> Option<MonitorResponse> {
+        let inspect: fn(&Self) -> MonitorResponse = match call {
+            MonitorCall::Fingerprints => Self::respond_with_fingerprints,
+            MonitorCall::Problems => Self::respond_with_problems,
+            MonitorCall::LeaderStatus => Self::respond_with_leader_status,
+            call => return Some(self.serve_monitor(call).await),
+        };
+        let service = Arc::downgrade(self);
+        let job = move || service.upgrade().map(|service| inspect(&service));
+        self.inspector.submit(job).await?
+    }
+
+    fn respond_with_fingerprints(&self) -> MonitorResponse {
+        MonitorResponse::Fingerprints(self.secrets.fingerprints())
+    }
+
+    fn respond_with_problems(&self) -> MonitorResponse {
+        MonitorResponse::Problems(self.own_problems())
+    }
+
+    fn respond_with_leader_status(&self) -> MonitorResponse {
+        MonitorResponse::LeaderStatus(self.status_as_leader().into())
+    }
+
     /// Responds to a call from any member, including this node.
-    pub(super) async fn serve_monitor(&self, call: MonitorCall) -> MonitorResponse {
+    async fn serve_monitor(&self, call: MonitorCall) -> MonitorResponse {
         let local = self.local_activity();
         match call {
             MonitorCall::Activity => MonitorResponse::Activity(local.list()),
@@ -48,14 +78,12 @@ impl NodeService {
             MonitorCall::CatchUp => {
                 MonitorResponse::CaughtUp(self.peers.member.catch_up(CANCEL_WAIT).await.is_ok())
             }
-            MonitorCall::Fingerprints => MonitorResponse::Fingerprints(self.secrets.fingerprints()),
-            MonitorCall::Problems => MonitorResponse::Problems(self.own_problems()),
+            MonitorCall::Fingerprints => self.respond_with_fingerprints(),
+            MonitorCall::Problems => self.respond_with_problems(),
             MonitorCall::Standbys => {
                 MonitorResponse::Standbys(self.extras.mounts.leases.standbys())
             }
-            MonitorCall::LeaderStatus => {
-                MonitorResponse::LeaderStatus(self.status_as_leader().into())
-            }
+            MonitorCall::LeaderStatus => self.respond_with_leader_status(),
         }
     }
 

@@ -121,6 +121,26 @@ fn write_waits_for_the_clients_of_a_board_that_cannot_be_written() {
     });
 }
 
+/// Rule 52: the board is a file, so Raft's thread leaves it to a worker.
+fn write_waits_no_longer_than_the_clients_of_a_board_that_hangs() {
+    simulated(async || {
+        let mut world = World::new(229);
+        world.cost = |worker| match worker {
+            "boards" => 60 * SECOND,
+            _ => Duration::from_micros(50),
+        };
+        let (nodes, leader, follower) = start(&mut world).await;
+        for at in [leader, follower] {
+            let (board, mut client) = connect_with_lease(&nodes[at]).await;
+            let began = Instant::now();
+            begin_reusable(&board, &mut client).await;
+            write(&nodes[leader], INCREMENT.to_owned()).await;
+            let took = began.elapsed();
+            assert!((board::LEASE..2 * board::LEASE).contains(&took), "{took:?}");
+        }
+    });
+}
+
 fn board_without_leases_never_serves_a_linearizable_read() {
     simulated(async || {
         let (nodes, _, follower) = start(&mut World::new(225)).await;
@@ -197,6 +217,7 @@ test_in_mode!(page, Page:
     board_is_cleared_before_a_write_completes_and_a_local_read_does_not_restore_it,
     pin_is_reusable_only_if_the_lease_outlasts_it,
     write_waits_for_the_clients_of_a_board_that_cannot_be_written,
+    write_waits_no_longer_than_the_clients_of_a_board_that_hangs,
     board_without_leases_never_serves_a_linearizable_read,
     shared_cache_loses_only_changed_pages_and_serves_old_and_new_snapshots,
 );
