@@ -24,6 +24,9 @@ const PEAK_CHECKS: usize = 600;
 /// An instance whose node has lost the leadership twice within this many checks isn't followed.
 const LOSS_CHECKS: u64 = 3600;
 
+/// A program isn't followed either if it has restarted away from the leader this often in that time.
+const DEPARTURES_MAX: usize = 3;
+
 /// The leader's count of each generation's commits since the last check.
 #[derive(Default)]
 pub(super) struct Tally(Lock<BTreeMap<u64, u64>>);
@@ -47,6 +50,11 @@ impl<const N: usize> Recent<N> {
     fn sum(&self) -> u64 {
         self.0.iter().sum()
     }
+
+    /// Returns whether there are `N` values, and all are checks of the last [`LOSS_CHECKS`].
+    fn is_frequent(&self, now: u64) -> bool {
+        self.0.get(N - 1).is_some_and(|at| now - at < LOSS_CHECKS)
+    }
 }
 
 /// What has happened since the last check.
@@ -64,6 +72,7 @@ struct Sample {
 /// What this node has seen of one instance.
 #[derive(Default)]
 struct Activity {
+    name: String,
     node: String,
     commits: Recent<WINDOW>,
     /// The sums of [`History::local`] while the instance ran on this node.
@@ -73,12 +82,36 @@ struct Activity {
     losses: Recent<2>,
 }
 
+/// What this node has seen of all instances with one name.
+#[derive(Default)]
+struct Program {
+    /// The last check at which it ran.
+    seen: u64,
+    /// The node of its last instance, if that node led.
+    leading_node: Option<String>,
+    /// The checks at which it had moved from the leader to another node.
+    departures: Recent<DEPARTURES_MAX>,
+}
+
+impl Program {
+    /// Adds the check `now`, at which the program runs on `node`.
+    fn record(&mut self, now: u64, node: &str, leader: &str) {
+        let has_left = self.leading_node.as_ref().is_some_and(|it| it != node);
+        if has_left && node != leader {
+            self.departures.push(now);
+        }
+        self.leading_node = (node == leader).then(|| node.to_owned());
+        self.seen = now;
+    }
+}
+
 #[derive(Default)]
 struct History {
     checks: u64,
     writes: Recent<WINDOW>,
     local: Recent<WINDOW>,
     instances: BTreeMap<u64, Activity>,
+    programs: BTreeMap<String, Program>,
 }
 
 impl History {
@@ -88,8 +121,11 @@ impl History {
         self.writes.push(sample.writes);
         self.local.push(sample.local);
         self.instances.retain(|it, _| settings.has_generation(*it));
-        for instance in settings.singletons.values() {
+        let now = self.checks;
+        self.programs.retain(|_, it| now - it.seen < LOSS_CHECKS);
+        for (name, instance) in &settings.singletons {
             let activity = self.instances.entry(instance.generation).or_default();
+            activity.name.clone_from(name);
             activity.node.clone_from(&instance.node);
             let commits = sample.commits.get(&instance.generation);
             activity.commits.push(commits.copied().unwrap_or(0));
@@ -99,8 +135,10 @@ impl History {
             if let Some(leader) = &sample.leader {
                 let led = std::mem::replace(&mut activity.leads, *leader == instance.node);
                 if led && !activity.leads {
-                    activity.losses.push(self.checks);
+                    activity.losses.push(now);
                 }
+                let program = self.programs.entry(name.clone()).or_default();
+                program.record(now, &instance.node, leader);
             }
         }
     }
@@ -109,7 +147,9 @@ impl History {
     fn choose(&self, overruled: &[u64]) -> Option<(&str, u64)> {
         let mut nodes = BTreeMap::<&str, (u64, u64)>::new();
         for (generation, it) in &self.instances {
-            let is_unsteady = (it.losses.0.get(1)).is_some_and(|at| self.checks - at < LOSS_CHECKS);
+            let program = self.programs.get(&it.name);
+            let is_unsteady = it.losses.is_frequent(self.checks)
+                || program.is_some_and(|program| program.departures.is_frequent(self.checks));
             let commits = it.commits.sum();
             if commits > 0 && !it.leads && !is_unsteady && !overruled.contains(generation) {
                 nodes.entry(&it.node).or_insert((0, *generation)).0 += commits;
@@ -228,5 +268,31 @@ mod tests {
         }
         assert_eq!(node.after(3500, "a", &[9]), None);
         assert_eq!(node.after(100, "a", &[9]), Some("b"));
+    }
+
+    #[test]
+    fn a_program_that_has_left_the_leader_three_times_waits_for_an_hour() {
+        let mut node = Observer::with_singletons_on(&["a"]);
+        let mut restart_on = |place: &str, checks, leader| {
+            place.clone_into(&mut node.1.singletons.get_mut("0").unwrap().node);
+            node.0.instances.clear();
+            node.after(checks, leader, &[9]).is_some()
+        };
+        for is_followed in [true, true, false] {
+            restart_on("a", 60, "a");
+            restart_on("a", 60, "a");
+            assert_eq!(restart_on("b", 60, "a"), is_followed);
+        }
+        assert!(!restart_on("c", 3000, "a"));
+        assert!(restart_on("b", 600, "a"));
+    }
+
+    #[test]
+    fn programs_that_have_ended_are_forgotten() {
+        let mut node = Observer::with_singletons_on(&["b"]);
+        node.after(1, "a", &[]);
+        node.1.singletons.clear();
+        node.after(LOSS_CHECKS, "a", &[]);
+        assert!(node.0.programs.is_empty() && node.0.instances.is_empty());
     }
 }
