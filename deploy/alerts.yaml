@@ -32,6 +32,10 @@ groups:
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} can't decide whether its data has diverged; see /status"
+      - alert: SqlrepDiskStalled
+        expr: sqlrep_problem{kind="disk_stalled"} == 1
+        annotations:
+          summary: "The disk of {{ $labels.instance }} doesn't complete its syncs"
       - alert: SqlrepDiskFull
         expr: sqlrep_problem{kind="disk_full"} == 1
         annotations:

@@ -80,7 +80,7 @@ pub struct LogState {
 /// 5. After a [`StorageError::Failed`], every later call fails with that error.
 /// 6. `purge` is a hint. It never deletes entries after the index set by `set_floor` (safety rules
 ///    15 (snapshot position) and 17 (log retention)), and it may keep whole files that it could
-///    have deleted.
+///    have deleted. Raft may continue before its `done` is called.
 /// 7. `read` calls `done` before it returns if the entries are in memory. Older entries are read on
 ///    a worker. For a non-empty range it returns at least one entry, and at most about `bytes_max`
 ///    bytes.
@@ -147,5 +147,11 @@ pub trait LogStore: Send + Sync {
     #[doc(hidden)]
     fn fits(&self, bytes: u64) -> bool {
         self.has_room(bytes)
+    }
+
+    /// Syncs the log even if nothing has changed, to find out whether its disk responds.
+    #[doc(hidden)]
+    fn probe(&self, done: Done<()>) {
+        done(Ok(()));
     }
 }

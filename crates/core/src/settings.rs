@@ -38,6 +38,10 @@ pub struct Settings {
     pub queue_requests_max: usize,
     /// Maximum total size in bytes of the requests waiting for the proposer.
     pub queue_bytes_max: usize,
+    /// Size in bytes of its unsynced entries above which the leader delays new ones (safety rule
+    /// 52: stalled disks). The default doesn't slow down the parts of a large page set.
+    #[doc(hidden)]
+    pub unsynced_bytes_max: usize,
     /// Hard limit on the size of a request, in bytes. Clusters configure a lower limit.
     pub request_bytes_max: usize,
     /// Maximum number of reads waiting for one round of leadership confirmation.
@@ -118,6 +122,7 @@ impl Default for Settings {
             in_flight_entries_max: 3,
             queue_requests_max: 16 * 1024,
             queue_bytes_max: 32 << 20,
+            unsynced_bytes_max: 20 << 20,
             request_bytes_max: 256 << 20,
             reads_waiting_max: 16 * 1024,
             client_calls_max: 4096,

@@ -239,6 +239,9 @@ pub struct NodeOptions {
     /// Maximum total size in bytes of the writes queued on the leader. A larger write is admitted
     /// on its own. Defaults to 32 MiB.
     pub queue_bytes_max: usize,
+    /// Size in bytes of its unsynced entries above which the leader delays new ones.
+    #[doc(hidden)]
+    pub unsynced_bytes_max: usize,
     /// Maximum total size in bytes of this node's in-flight requests to other nodes. The same limit
     /// applies to the incoming requests from each node. A larger request is admitted on its own.
     /// Defaults to 32 MiB.
@@ -386,6 +389,7 @@ impl NodeOptions {
             transaction_bytes_max: 32 << 20,
             log_cache_bytes_max: 8 << 20,
             queue_bytes_max: settings.queue_bytes_max,
+            unsynced_bytes_max: settings.unsynced_bytes_max,
             client_bytes_max: settings.client_bytes_max,
             read_bytes_max: sqlrep_sql::READ_BYTES_MAX,
             sql_memory_bytes_max: sqlrep_replica::SQL_MEMORY_BYTES_DEFAULT,
@@ -444,6 +448,7 @@ impl NodeOptions {
         settings.log_retention_bytes = self.log_retention_bytes;
         settings.queue_requests_max = self.queue_requests_max;
         settings.queue_bytes_max = self.queue_bytes_max;
+        settings.unsynced_bytes_max = self.unsynced_bytes_max;
         settings.client_bytes_max = self.client_bytes_max;
         settings.gather_requests_max = self.gather_requests_max;
         settings.in_flight_entries_max = self.in_flight_entries_max;

@@ -309,6 +309,15 @@ impl LogBuffer {
         }
     }
 
+    /// Queues the commit mark even if it hasn't changed, so that the writer syncs the log.
+    pub(crate) fn probe(&mut self, done: Done<()>) -> Result<(), Rejected> {
+        let done = self.allocate(MARK_BYTES, self.reserve_bytes(), done)?;
+        self.mark_unwritten = false;
+        let mark = Record::Mark(self.index.committed());
+        self.push(OpKind::Record(mark), MARK_BYTES, Some(done));
+        Ok(())
+    }
+
     /// Queues a vote. It takes no segment space, but is ordered with the other operations.
     pub(crate) fn save_vote(&mut self, vote: Vote, done: Done<()>) {
         self.push(OpKind::Vote(vote), 0, Some(done));

@@ -382,6 +382,10 @@ impl LogStore for RaftLog {
         !self.is_full() && self.fits(bytes)
     }
 
+    fn probe(&self, done: Done<()>) {
+        self.change(done, |buffer, done| buffer.probe(done).into());
+    }
+
     fn fits(&self, bytes: u64) -> bool {
         self.shared.buffer().has_room(bytes)
     }

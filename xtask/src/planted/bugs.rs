@@ -30,7 +30,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-pub(super) const BUGS: [(&str, Test); 63] = [
+pub(super) const BUGS: [(&str, Test); 66] = [
     (
         "chain-cached",
         within(
@@ -357,6 +357,30 @@ pub(super) const BUGS: [(&str, Test); 63] = [
             "sqlrep-core",
             "cluster",
             "leases::transfer_waits_for_the_leases",
+        ),
+    ),
+    (
+        "purge-awaited",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "hung_disk::pause_of_the_leaders_disk_delays_no_write_although_the_log_is_purged",
+        ),
+    ),
+    (
+        "unsynced-entries-unbounded",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "hung_disk::writes_wait_instead_of_piling_up_on_the_leader",
+        ),
+    ),
+    (
+        "stalled-leader-stays",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "hung_disk::leader_whose_disk_hangs_passes_the_leadership_on_and_rejects_requests",
         ),
     ),
     (

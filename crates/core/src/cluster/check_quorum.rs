@@ -36,6 +36,10 @@ impl<M: StateMachine> Membership<M> {
             let Some(term) = raft.leader_term().filter(|_| missed >= PATIENCE) else {
                 continue;
             };
+            if self.waits_for_disks().await {
+                missed = 0;
+                continue;
+            }
             tracing::warn!(
                 %node,
                 %term,
@@ -50,5 +54,15 @@ impl<M: StateMachine> Membership<M> {
             raft.enable_heartbeats(true);
             missed = 0;
         }
+    }
+
+    /// Returns whether this leader reaches a majority, but their disks are slow. Another leader
+    /// would fare no better.
+    async fn waits_for_disks(&self) -> bool {
+        let mut reachable = self.peers.declining_voters().await;
+        reachable.extend(self.raft.responsive_voters());
+        self.raft
+            .members()
+            .is_quorum(|node| reachable.contains(node))
     }
 }

@@ -14,6 +14,7 @@
 //! | `stall` | warning about a leader that commits nothing |
 //! | `force_new_cluster` | recovery from quorum loss |
 //! | `disk_full` | transferring leadership when the leader's disk is full |
+//! | `stalled_disk` | transferring leadership when the leader's disk hangs |
 //! | `events` | logging changes of the leader and the members |
 //! | `check_quorum` | allowing an election when the leader reaches only a minority |
 //! | `failover` | starting an election early when the leader's process has ended |
@@ -39,6 +40,7 @@ mod rejoin;
 mod settings;
 mod stale_names;
 mod stall;
+mod stalled_disk;
 mod transfer;
 
 pub use diagnostics::OUTDATED_DIRECTORY;
@@ -56,7 +58,7 @@ use crate::write::Writes;
 use address_book::AddressBook;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{RwLock, Semaphore, watch};
 
 /// The cluster management state of one member.
 pub(crate) struct Membership<M: StateMachine> {
@@ -78,6 +80,9 @@ pub(crate) struct Membership<M: StateMachine> {
     removed: watch::Sender<bool>,
     /// Set once a graceful shutdown has begun.
     pub(crate) is_stopping: OnceLock<()>,
+    /// Shared by the transactions that any change of the leader ends, although they don't have
+    /// the writer yet. A transfer to a preferred voter takes it exclusively.
+    pub(crate) transactions: Arc<RwLock<()>>,
     address_book: AddressBook,
     /// Addresses of the nodes that introduced themselves while this node had no cluster.
     callers: watch::Sender<BTreeSet<String>>,
@@ -109,10 +114,12 @@ impl<M: StateMachine> Membership<M> {
             join_obstacle: sqlrep_env::Lock::default(),
             removed: watch::channel(false).0,
             is_stopping: OnceLock::new(),
+            transactions: Arc::default(),
             address_book: AddressBook::default(),
             callers: watch::Sender::default(),
         });
         tasks.spawn(membership.clone().run_disk_full_handler(step_down_requests));
+        tasks.spawn(membership.clone().run_stalled_disk_handler());
         tasks.spawn(membership.clone().run_quorum_check());
         tasks.spawn(membership.clone().run_early_elections());
         tasks.spawn(membership.clone().run_priorities());

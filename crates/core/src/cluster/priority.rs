@@ -6,19 +6,23 @@
 
 use crate::cluster::Membership;
 use crate::peers::{PeerRequest, PeerResponse};
-use crate::write::ReserveOptions;
+use crate::write::{Pause, Writer};
 use crate::{EntryId, NodeId, StateMachine};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// Interval between two checks, and the longest wait for a response.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest wait for the writer. Leases and membership changes are suspended meanwhile.
-const WRITER_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The longest wait for the oldest transaction. Leases, membership changes and the other writes to
+/// its database are suspended meanwhile.
+const OLDEST_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// The longest wait for transactions while new ones are held back in all databases.
+const ALL_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The least and the greatest number of consecutive checks that a voter must pass. The number
 /// doubles with each attempt, in case the voter can't take or keep the leadership.
@@ -101,34 +105,26 @@ impl<M: StateMachine> Membership<M> {
     }
 
     /// Attempts a transfer between two transactions. Returns false if it does nothing, because a
-    /// long transaction or a load is running.
+    /// long transaction, statement or load is running.
     async fn hand_over(&self, to: NodeId) -> bool {
-        let is_loading = || self.state.loads.borrow().staged.is_some();
-        let mut holders = self
-            .writes
-            .writers
-            .all()
-            .into_iter()
-            .filter_map(|it| it.queue.holder());
-        if is_loading() || holders.any(|holder| holder.held > INTERVAL) {
+        if self.is_loading() || self.has_long_write().await {
             return false;
         }
+        let has_priority = self.priority_of(to) > self.state.settings.leader_priority;
         let _lock = self.lock_changes().await;
         let _grants = self.raft.shared.gate.end_leases().await;
-        let mut options = ReserveOptions::new(WRITER_WAIT_MAX);
-        (options.interactive, options.client) = (false, "leadership transfer".to_owned());
-        options.is_transfer = true;
-        let reserved = self
-            .writes
-            .reserve(crate::Binding::default(), options, || {})
-            .await;
-        let Some(writer) = reserved.ok().filter(|_| !is_loading()) else {
+        // These transactions may still need the writer, so they must end before it is paused.
+        let transactions = timeout(ALL_WAIT_MAX, self.transactions.write()).await;
+        // Idle sessions must not defeat an operator's priorities.
+        if transactions.is_err() && !has_priority {
             return true;
-        };
-        let _pause = self.writes.writers.pause();
-        drop(writer);
+        }
+        let pause = self.pause_between_transactions().await;
+        if pause.is_none() || self.is_loading() {
+            return true;
+        }
         let node = self.state.node;
-        let target = match self.priority_of(to) > self.state.settings.leader_priority {
+        let target = match has_priority {
             true => "a node with a higher priority",
             false => "the node whose singleton makes most of the writes",
         };
@@ -138,5 +134,38 @@ impl<M: StateMachine> Membership<M> {
             tracing::warn!(%node, %to, %error, "failed to transfer leadership");
         }
         true
+    }
+
+    fn is_loading(&self) -> bool {
+        self.state.loads.borrow().staged.is_some()
+    }
+
+    /// Returns whether a transaction or a statement of any database takes longer than a check.
+    async fn has_long_write(&self) -> bool {
+        let writers = self.writes.writers.all();
+        let running = join_all(writers.iter().map(|it| it.wait_for_running_requests()));
+        if timeout(INTERVAL, running).await.is_err() {
+            return true;
+        }
+        let mut holders = writers.iter().filter_map(|it| it.queue.holder());
+        holders.any(|holder| holder.held > INTERVAL)
+    }
+
+    /// Pauses the writers of all databases, and waits until their transactions have ended. Returns
+    /// `None` if that takes too long.
+    async fn pause_between_transactions(&self) -> Option<Pause<'_, M>> {
+        let writers = &self.writes.writers;
+        let held = |writer: Arc<Writer<M>>| Some((writer.queue.holder()?.held, writer));
+        let holders = writers.all().into_iter().filter_map(held);
+        let mut first_pause = None;
+        // The other databases needn't wait for the transaction that is likely to be the longest.
+        if let Some((_, oldest)) = holders.max_by_key(|(held, _)| *held) {
+            first_pause = Some(writers.pause_patiently(Some(oldest.database.id)));
+            timeout(OLDEST_WAIT_MAX, oldest.drained()).await.ok()?;
+        }
+        let pause = writers.pause_patiently(None);
+        drop(first_pause);
+        timeout(ALL_WAIT_MAX, writers.drained()).await.ok()?;
+        Some(pause)
     }
 }

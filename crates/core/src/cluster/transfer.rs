@@ -17,6 +17,15 @@ use crate::{NodeId, StateMachine};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How a transfer waits for the entries in flight.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Drain {
+    /// The transfer fails unless all of them are applied.
+    Completely,
+    /// The transfer continues without them, because they may be waiting for a stalled disk.
+    Briefly,
+}
+
 impl<M: StateMachine> Membership<M> {
     /// Transfers leadership to `to`, or to any voter if `to` is `None`. Retries until the caller
     /// stops waiting.
@@ -28,7 +37,7 @@ impl<M: StateMachine> Membership<M> {
             // Clients must not wait for a target that is dead or far behind.
             let patience = Duration::from_millis(self.state.settings.drain_ms);
             let attempt = match tokio::time::timeout(patience, self.wait_until_fit(next)).await {
-                Ok(Ok(())) => self.attempt_transfer(next).await,
+                Ok(Ok(())) => self.attempt_transfer(next, Drain::Completely).await,
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(ChangeError::Timeout { waited: patience }),
             };
@@ -79,10 +88,14 @@ impl<M: StateMachine> Membership<M> {
         let to = self
             .wait_for_successor(Some(self.successor_deadline()), to)
             .await?;
-        self.attempt_transfer(to).await
+        self.attempt_transfer(to, Drain::Completely).await
     }
 
-    async fn attempt_transfer(&self, to: NodeId) -> Result<(), ChangeError> {
+    pub(super) async fn attempt_transfer(
+        &self,
+        to: NodeId,
+        drain: Drain,
+    ) -> Result<(), ChangeError> {
         if to == self.state.node {
             return Ok(());
         }
@@ -93,15 +106,22 @@ impl<M: StateMachine> Membership<M> {
         // The transfer would wait for the leases anyway, but with the queue paused.
         let _grants = self.raft.shared.gate.end_leases().await;
         let _pause = self.writes.writers.pause();
-        let drain = Duration::from_millis(self.state.settings.drain_ms);
-        let ready = tokio::time::timeout(drain, self.prepare_transfer(to));
+        let patience = Duration::from_millis(self.state.settings.drain_ms);
+        let ready = tokio::time::timeout(patience, self.prepare_transfer(to, drain));
         ready.await.map_err(late)??;
         if !self.raft.transfer(to).await {
             return Err(ChangeError::NotLeader { leader: None });
         }
         let transfer = Duration::from_millis(self.state.settings.transfer_ms);
-        let taken = tokio::time::timeout(transfer, self.raft.wait_for_successor_elected());
-        taken.await.map_err(late)
+        let taken = async {
+            tokio::select! {
+                biased;
+                () = self.raft.wait_for_successor_elected() => {}
+                // This node learns of its successor only once its disk returns.
+                () = self.raft.wait_until_sidelined() => {}
+            }
+        };
+        tokio::time::timeout(transfer, taken).await.map_err(late)
     }
 
     /// Returns the deadline for finding a responsive voter. A newly elected leader may not have
@@ -143,8 +163,13 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    async fn prepare_transfer(&self, to: NodeId) -> Result<(), ChangeError> {
-        self.writes.writers.drained().await;
+    async fn prepare_transfer(&self, to: NodeId, drain: Drain) -> Result<(), ChangeError> {
+        let patience = Duration::from_millis(self.state.settings.drain_ms) / 3;
+        tokio::select! {
+            biased;
+            () = self.writes.writers.drained() => {}
+            () = tokio::time::sleep(patience), if drain == Drain::Briefly => {}
+        }
         self.wait_for_last_entry(to).await
     }
 }

@@ -5,8 +5,10 @@
 
 mod machine;
 
+use crate::Settings;
 use crate::raft::LogAdapter;
 use crate::raft::TypeConfig;
+use crate::state::Syncs;
 use crate::{Done, Entry, EntryId, LogIndex, LogState, LogStore, Vote};
 use machine::PositionOnly;
 use openraft::StorageError;
@@ -53,7 +55,13 @@ where
         let log = Arc::new(FloorRaisingLog((self.0)()));
         Ok((
             (),
-            LogAdapter::new(log, 4 << 20, Arc::default(), None),
+            LogAdapter::new(
+                log,
+                4 << 20,
+                Arc::default(),
+                Arc::new(Syncs::new(&Settings::default())),
+                None,
+            ),
             PositionOnly::default(),
         ))
     }

@@ -64,7 +64,8 @@ pub(super) async fn run_checkpoints<M: StateMachine>(
             .await;
         if let Ok(Some(durable)) = outcome {
             raft.note_durable(durable).await;
-            if let Some(upto) = state.purgeable() {
+            // The log deletes no file while a purge is pending, so purges must not overlap.
+            if let Some(upto) = state.purgeable().filter(|_| !state.syncs.is_purging()) {
                 raft.purge(upto).await;
             }
         }

@@ -5,6 +5,7 @@ use crate::member::Member;
 use crate::raft::Raft;
 use crate::{MemberError, NodeId, StateMachine, Term, WriteError};
 use std::time::Duration;
+use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::Instant;
 
 /// A handle to one term of this node's leadership, which may already have ended.
@@ -32,6 +33,14 @@ impl<M: StateMachine> Member<M> {
             Some(term) => Ok(Leadership { raft, term }),
             None => Err(self.inner.writes.not_leader()),
         }
+    }
+
+    /// Delays a transfer to a preferred voter until the guard is dropped. It is for a transaction
+    /// that a change of the leader would end, and waits for a transfer that has begun.
+    #[doc(hidden)]
+    pub async fn delay_transfers(&self) -> OwnedRwLockReadGuard<()> {
+        let transactions = self.inner.membership.transactions.clone();
+        transactions.read_owned().await
     }
 
     /// Returns the newest term that this node knows.

@@ -302,9 +302,7 @@ async fn handle_request<M: StateMachine>(
         }
         PeerRequest::Repair => PeerResponse::Repair(inner.integrity.send_repair(from).await),
         // `Space(false)` would count as a full disk.
-        PeerRequest::Space if inner.membership.is_stopping.get().is_some() => {
-            PeerResponse::Overloaded
-        }
+        PeerRequest::Space if inner.membership.declines_leadership() => PeerResponse::Overloaded,
         PeerRequest::Space => PeerResponse::Space(inner.membership.has_space()),
         PeerRequest::Announce { peer } => {
             PeerResponse::Announced(inner.membership.handle_announcement(from, &peer))

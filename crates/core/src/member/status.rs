@@ -110,6 +110,12 @@ pub struct Status {
     /// Whether the log's disk is full. A node with a full disk accepts no entries, and remains the
     /// leader unless a majority has space.
     pub is_full: bool,
+    /// Whether the log's disk has completed no sync for several seconds.
+    #[doc(hidden)]
+    pub is_stalled: bool,
+    /// Size in bytes of the entries that the log keeps in memory until it has synced them.
+    #[doc(hidden)]
+    pub unsynced_bytes: usize,
     /// Whether this node's log lacks entries that the node has acknowledged.
     #[doc(hidden)]
     pub is_outdated: bool,
@@ -159,6 +165,8 @@ impl<M: StateMachine> Member<M> {
             out_of_service: trust.fault().map(|fault| fault.why.clone()),
             in_doubt: trust.suspicion().map(|suspicion| suspicion.why.clone()),
             is_full: state.log.is_full(),
+            is_stalled: state.syncs.is_stalled(),
+            unsynced_bytes: state.syncs.unsynced_bytes(),
             is_outdated: raft.shared.is_outdated.load(Ordering::Relaxed),
             failed: raft.failure(),
             counts: self.counts(),

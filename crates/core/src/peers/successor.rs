@@ -1,9 +1,9 @@
 //! Finds a voter that can take over from a leader that can't serve.
 
-use super::{PeerRequest, PeerResponse, Peers};
+use super::{PeerError, PeerRequest, PeerResponse, Peers};
 use crate::{NodeId, StateMachine};
 use futures_util::future::join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -15,6 +15,19 @@ impl<M: StateMachine> Peers<M> {
     pub(crate) async fn able_successor(&self) -> Option<NodeId> {
         let space = self.query_space().await;
         self.raft.successor(|node| space.get(&node) == Some(&true))
+    }
+
+    /// Returns the other voters that can be reached, but decline to lead, as they do while their
+    /// disks are slow. Such a voter may be too slow to acknowledge a heartbeat.
+    pub(crate) async fn declining_voters(&self) -> BTreeSet<NodeId> {
+        let deadline = Instant::now() + self.raft.election_timeout_max();
+        let voters = self.raft.members().voters.into_iter().flatten();
+        let others = voters.filter(|id| *id != self.raft.node());
+        let requests = others.map(|node| async move {
+            let response = self.call(node, PeerRequest::Space, deadline).await;
+            matches!(response, Err(PeerError::Overloaded { .. })).then_some(node)
+        });
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Returns, for each other voter that responds, whether it is in service and has free space.

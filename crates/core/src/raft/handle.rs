@@ -43,11 +43,13 @@ impl<M: StateMachine> Raft<M> {
             state.log.clone(),
             state.settings.replication_bytes_max,
             state.log_size.clone(),
+            state.syncs.clone(),
             state.applied.borrow().map(|id| id.index),
         );
         let log = log.with_gate(shared.gate.clone());
         let log = log.with_pace(shared.election_pace.clone());
         let log = log.with_committed(state.lookahead.committed.clone());
+        let log = log.with_newest_term(shared.newest_term.clone());
         let machine = MachineAdapter::new(shared.clone());
         let network = Network::new(shared.clone());
         let node = state.node;

@@ -5,9 +5,9 @@ use super::gate::Gate;
 use super::wire::{entry_in, entry_out};
 use super::{LogId, RaftEntry, RaftVote, TypeConfig, entry_id, log_id, vote_in, vote_out};
 use crate::raft::election_pace::ElectionPace;
-use crate::state::LogSize;
+use crate::state::{LogSize, Syncs};
 use crate::worker::await_callback;
-use crate::{Done, Entry, LogIndex, LogStore, Payload, StorageError};
+use crate::{Done, Entry, LogIndex, LogStore, Payload, StorageError, Term};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -17,7 +17,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 /// Adapts a [`LogStore`] for openraft. Clones share the log.
 #[derive(Clone)]
@@ -27,6 +27,7 @@ pub(crate) struct LogAdapter {
     read_bytes_max: usize,
     /// Tracks the size of appended entries.
     size: Arc<LogSize>,
+    syncs: Arc<Syncs>,
     /// The applied index when Raft starts.
     applied: Option<LogIndex>,
     /// One past the last entry that is replayed at startup. Set by `read_committed`.
@@ -34,6 +35,7 @@ pub(crate) struct LogAdapter {
     gate: Option<Arc<Gate>>,
     pace: Arc<ElectionPace>,
     committed: watch::Sender<Option<LogIndex>>,
+    newest_term: watch::Sender<Term>,
 }
 
 /// Maximum number of bytes in one read when openraft requests a whole range.
@@ -44,22 +46,28 @@ const WHOLE_READ_BYTES: usize = 4 << 20;
 /// batches, once a leader has reported them as committed.
 const REPLAY_BYTES_MAX: u64 = 64 << 20;
 
+/// Memory that an entry's callback and its places in the log's queue and cache take.
+const ENTRY_OVERHEAD_BYTES: usize = 512;
+
 impl LogAdapter {
     pub(crate) fn new(
         log: Arc<dyn LogStore>,
         read_bytes_max: usize,
         size: Arc<LogSize>,
+        syncs: Arc<Syncs>,
         applied: Option<LogIndex>,
     ) -> Self {
         Self {
             log,
             read_bytes_max,
             size,
+            syncs,
             applied,
             replayed: Arc::new(AtomicU64::new(u64::MAX)),
             gate: None,
             pace: Arc::default(),
             committed: watch::Sender::new(None),
+            newest_term: watch::Sender::default(),
         }
     }
 
@@ -77,6 +85,14 @@ impl LogAdapter {
     /// Publishes the commit position in `committed`.
     pub(super) fn with_committed(self, committed: watch::Sender<Option<LogIndex>>) -> Self {
         Self { committed, ..self }
+    }
+
+    /// Publishes the term of each vote in `newest_term`, before that vote is stored.
+    pub(super) fn with_newest_term(self, newest_term: watch::Sender<Term>) -> Self {
+        Self {
+            newest_term,
+            ..self
+        }
     }
 
     /// Reads entries from the start of `range` and advances it. Returns `None` if the log has no
@@ -145,6 +161,11 @@ fn into_io(error: StorageError) -> io::Error {
         StorageError::Corrupt { .. } => io::Error::new(io::ErrorKind::InvalidData, error),
         other => io::Error::other(other),
     }
+}
+
+/// Returns roughly how much memory a log needs for an entry until it has synced that entry.
+fn memory_bytes(entry: &Entry) -> usize {
+    entry.payload.size_bytes() + ENTRY_OVERHEAD_BYTES
 }
 
 fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
@@ -245,7 +266,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         let since = tokio::time::Instant::now();
-        wait(|done| self.log.save_vote(vote_out(vote), done)).await?;
+        let vote = vote_out(vote);
+        self.newest_term.send_replace(vote.term);
+        wait(|done| self.log.save_vote(vote, self.syncs.track(0, done))).await?;
         self.pace.record_stored_vote(since.elapsed());
         Ok(())
     }
@@ -296,16 +319,28 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
                 })),
             }
         });
-        self.log.append(entries, done);
+        let bytes = entries.iter().map(memory_bytes).sum();
+        self.log.append(entries, self.syncs.track(bytes, done));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        wait(|done| self.log.truncate_after(last.as_ref().map(entry_id), done)).await
+        let last = last.as_ref().map(entry_id);
+        wait(|done| self.log.truncate_after(last, self.syncs.track(0, done))).await
     }
 
+    /// Raft sends no heartbeats during this call, so it waits only if a snapshot has moved the log
+    /// beyond its durable end. Any other purge can be lost without harm.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        wait(|done| self.log.purge(entry_id(&upto), done)).await
+        let upto = entry_id(&upto);
+        let start = |done| self.log.purge(upto, self.syncs.track_purge(done));
+        if Some(upto.index) > self.log.durable().map(|id| id.index) {
+            return wait(start).await;
+        }
+        let (sender, mut result) = oneshot::channel();
+        // A later failure fails the next call too (requirement 5 of `LogStore`).
+        start(Box::new(move |purged| drop(sender.send(purged))));
+        result.try_recv().unwrap_or(Ok(())).map_err(into_io)
     }
 }
 
@@ -313,7 +348,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 mod tests {
     use super::*;
     use crate::memory::MemoryLog;
-    use crate::{EntryId, Payload, Term};
+    use crate::{EntryId, Payload};
 
     fn id(index: u64) -> EntryId {
         EntryId {
@@ -336,6 +371,7 @@ mod tests {
             Arc::new(log),
             4 << 20,
             Arc::default(),
+            Arc::new(Syncs::new(&crate::Settings::default())),
             applied.map(LogIndex),
         )
     }

@@ -132,6 +132,9 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         if !self.shared().election_pace.allows_pre_vote() {
             return Err(failed("the previous election may still succeed"));
         }
+        if self.shared().state.syncs.is_slow() {
+            return Err(failed("this node's disk is too slow to store a vote"));
+        }
         let request = ControlRequest::PreVote(Ballot::out(&request));
         pre_vote(self.call(request, option.soft_ttl()).await?)
     }

@@ -60,19 +60,38 @@ impl<M: StateMachine> Raft<M> {
     /// Submits a command, which is appended in `term` or not at all (safety rule 23: pipeline
     /// holes). Returns `None` if Raft has stopped.
     pub(crate) async fn propose(&self, term: Term, command: Bytes) -> Option<Proposal> {
+        if !self.wait_for_own_disk(term).await {
+            return Some(Proposal::Decided(Err(ProposalError::NotLeader(None))));
+        }
         let (responder, result) = ProgressResponder::complete_only();
         self.submit(term, command, responder).await?;
         Some(Proposal::Pending(result))
     }
 
+    /// Waits while the entries that this leader hasn't synced exceed their limit. Its followers
+    /// commit without it, so nothing else bounds them. Returns false if `term` ends meanwhile.
+    async fn wait_for_own_disk(&self, term: Term) -> bool {
+        let syncs = &self.state().syncs;
+        if syncs.has_room() {
+            return true;
+        }
+        tokio::select! {
+            biased;
+            () = self.wait_for_leadership_loss(term) => false,
+            () = syncs.wait_for_room() => true,
+        }
+    }
+
     /// Waits until Raft's task has seen `proposal`. Returns true if it rejected the command only
     /// because no quorum has responded lately, so that the command may be proposed again.
     pub(crate) async fn rejects_for_now(&self, proposal: &mut Proposal) -> bool {
-        // Raft's task takes its messages in order.
-        let seen = self.openraft.with_raft_state(|_| ()).await;
-        let (Ok(()), Proposal::Pending(result)) = (seen, &mut *proposal) else {
+        let Proposal::Pending(result) = proposal else {
             return false;
         };
+        // Raft's task takes its messages in order.
+        if self.openraft.with_raft_state(|_| ()).await.is_err() {
+            return false;
+        }
         let result = result.try_recv();
         let is_for_now = match &result {
             Err(TryRecvError::Empty) => return false,
@@ -94,6 +113,9 @@ impl<M: StateMachine> Raft<M> {
 
     /// Proposes a barrier, and waits until it is applied or the lookahead has reached it.
     pub(crate) async fn commit_barrier(&self, term: Term) -> Result<EntryId, ProposalError> {
+        if !self.wait_for_own_disk(term).await {
+            return Err(ProposalError::NotLeader(None));
+        }
         let (responder, committed, result) = ProgressResponder::new();
         let submitted = self.submit(term, self.seal_own(Content::Barrier, &[]), responder);
         submitted.await.ok_or(ProposalError::Stopped)?;

@@ -1,4 +1,7 @@
 //! Handling of incoming Raft requests.
+//!
+//! A [sidelined](Raft::is_sidelined) node closes a link at its first request. The leader keeps
+//! opening new links, whose tasks and entries would otherwise pile up until the disk returns.
 
 use super::snapshot;
 use super::wire::{
@@ -27,6 +30,8 @@ enum ServeError {
     Stopped(String),
     #[error("no space in the log for the entries; the leader will retry")]
     Full,
+    #[error("the log's disk is stalled; the leader will retry")]
+    Stalled,
 }
 
 fn stopped(error: impl std::fmt::Display) -> ServeError {
@@ -38,8 +43,9 @@ impl<M: StateMachine> Raft<M> {
     pub(crate) async fn serve(&self, from: NodeId, lane: Lane, link: Link) {
         let (raft, shared) = (&self.openraft, &self.shared);
         let served = match lane {
+            Lane::Append | Lane::Snapshot if self.is_sidelined() => Err(ServeError::Stalled),
             Lane::Append => serve_appends(link, raft, shared).await,
-            Lane::Control => serve_control(link, raft, shared).await,
+            Lane::Control => serve_control(link, self).await,
             Lane::Snapshot => {
                 snapshot::receive(link, raft, shared).await;
                 Ok(())
@@ -181,15 +187,20 @@ fn check_space(
 }
 
 /// Handles control requests one at a time.
-async fn serve_control<M: StateMachine>(
-    mut link: Link,
-    raft: &OpenRaft<M>,
-    shared: &RaftShared<M>,
-) -> Result<(), ServeError> {
+async fn serve_control<M: StateMachine>(mut link: Link, raft: &Raft<M>) -> Result<(), ServeError> {
+    let shared = &*raft.shared;
     // The peer sends a request only after the handshake, or after the previous response.
     let mut not_before = Instant::now();
     while let Some(frame) = link.receiver.receive().await? {
-        let response = handle_request(codec::decode(&frame)?, not_before, raft, shared).await?;
+        let request = codec::decode(&frame)?;
+        if raft.is_sidelined() {
+            // The leader is alive, so this node must not start an election when its disk returns.
+            if let ControlRequest::Heartbeat(append) = &request {
+                shared.vote_guard.promise(append.vote.term);
+            }
+            return Err(ServeError::Stalled);
+        }
+        let response = handle_request(request, not_before, &raft.openraft, shared).await?;
         not_before = Instant::now();
         link.sender.send(codec::encode(&response)).await?;
     }

@@ -11,7 +11,7 @@ use crate::raft::standby::Standby;
 use crate::raft::timers::Timers;
 use crate::raft::vote_guard::VoteGuard;
 use crate::state::{ApplyWorker, Cluster, LocalState, Replacer};
-use crate::{NodeId, StateMachine, Transport};
+use crate::{NodeId, StateMachine, Term, Transport};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -28,6 +28,8 @@ pub(crate) struct RaftShared<M: StateMachine> {
     pub proofs: Arc<Proofs>,
     pub vote_guard: VoteGuard,
     pub election_pace: Arc<ElectionPace>,
+    /// The term of the newest vote, which Raft's task may still be storing.
+    pub newest_term: watch::Sender<Term>,
     pub gate: Arc<Gate>,
     /// Decides when followers are notified of commits.
     pub commit_notifier: Arc<CommitNotifier>,
@@ -100,6 +102,7 @@ impl<M: StateMachine> RaftShared<M> {
             worker,
             transport,
             election_pace: Arc::default(),
+            newest_term: watch::Sender::default(),
             lease: Arc::default(),
             commit_notifier: Arc::default(),
             timers: Timers::default(),

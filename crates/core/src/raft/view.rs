@@ -5,7 +5,10 @@
 //! use `server_metrics`, so that entries do not wake them. They must also read their values from
 //! that channel, because it is updated first and `metrics` may still be stale.
 //!
-//! Invariant 1: the result of [`Raft::view`] changes only when `server_metrics` changes or closes.
+//! Openraft publishes nothing while it stores a vote, which never ends if the disk hangs. A leader
+//! therefore counts as a follower as soon as Raft begins to store a vote of a later term.
+//!
+//! Invariant 1: the result of [`Raft::view`] changes only with an event of [`Raft::changes`].
 
 use crate::raft::{Raft, TypeConfig, node_id, vote_out};
 use crate::{EntryId, LogIndex, NodeId, StateMachine, Term, Vote, access_check};
@@ -16,6 +19,7 @@ use openraft::{Instant as _, ServerState};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Minimum and maximum interval between checks for a leader.
@@ -63,14 +67,22 @@ pub(crate) struct RaftView {
 }
 
 /// A subscription to one of Raft's metrics channels.
-pub(crate) struct Changes<T>(WatchReceiverOf<TypeConfig, T>)
+pub(crate) struct Changes<T>
 where
-    T: openraft::OptionalSend + openraft::OptionalSync + 'static;
+    T: openraft::OptionalSend + openraft::OptionalSync + 'static,
+{
+    metrics: WatchReceiverOf<TypeConfig, T>,
+    newest_term: watch::Receiver<Term>,
+}
 
 impl<T: openraft::OptionalSend + openraft::OptionalSync + 'static> Changes<T> {
     /// Waits for the next change. Returns `false` once Raft has stopped.
     pub(crate) async fn next(&mut self) -> bool {
-        self.0.changed().await.is_ok()
+        tokio::select! {
+            biased;
+            changed = self.metrics.changed() => changed.is_ok(),
+            Ok(()) = self.newest_term.changed() => true,
+        }
     }
 }
 
@@ -80,7 +92,7 @@ impl<M: StateMachine> Raft<M> {
         let ended = self.openraft.metrics().borrow_watched().state == ServerState::Shutdown;
         let metrics = self.openraft.server_metrics();
         let metrics = metrics.borrow_watched();
-        RaftView {
+        let mut view = RaftView {
             role: if ended {
                 Role::Stopped
             } else {
@@ -88,7 +100,12 @@ impl<M: StateMachine> Raft<M> {
             },
             term: vote_out(&metrics.vote).term,
             leader: metrics.current_leader.map(node_id),
+        };
+        if view.role == Role::Leader && *self.shared.newest_term.borrow() > view.term {
+            view.role = Role::Follower;
+            view.leader = None;
         }
+        view
     }
 
     /// Returns the current term if this node is the leader.
@@ -119,12 +136,18 @@ impl<M: StateMachine> Raft<M> {
 
     /// Subscribes to changes of role, leader, vote and membership.
     pub(crate) fn changes(&self) -> Changes<RaftServerMetrics<TypeConfig>> {
-        Changes(self.openraft.server_metrics())
+        Changes {
+            metrics: self.openraft.server_metrics(),
+            newest_term: self.shared.newest_term.subscribe(),
+        }
     }
 
     /// Subscribes to all metrics, including the log positions of this node and its followers.
     pub(crate) fn progress(&self) -> Changes<RaftMetrics<TypeConfig>> {
-        Changes(self.openraft.metrics())
+        Changes {
+            metrics: self.openraft.metrics(),
+            newest_term: self.shared.newest_term.subscribe(),
+        }
     }
 
     /// Waits until this node is the leader and returns its term, or `None` if Raft has stopped.
@@ -170,9 +193,36 @@ impl<M: StateMachine> Raft<M> {
         while self.remote_leader().is_none() && changes.next().await {}
     }
 
-    /// Waits briefly for a leadership change. Returns `false` once the deadline has passed, or if
-    /// the request has lost its access meanwhile.
+    /// Returns whether this node's disk is stalled and the node doesn't lead. It can then learn of
+    /// no leader and store no entry, so requests must not wait for either.
+    pub(crate) fn is_sidelined(&self) -> bool {
+        self.state().syncs.is_stalled() && self.leader_term().is_none()
+    }
+
+    pub(crate) async fn wait_until_sidelined(&self) {
+        let mut stalls = self.state().syncs.stalls();
+        while !self.is_sidelined() {
+            // This cannot fail, because `state` owns the sender.
+            stalls.wait_for(|is_stalled| *is_stalled).await.ok();
+            if let Some(term) = self.leader_term() {
+                self.wait_for_leadership_loss(term).await;
+            }
+        }
+    }
+
+    /// Returns a sidelined node's `rejection` after a short delay. Many callers expect to wait for
+    /// a leader, and would otherwise retry in a busy loop.
+    pub(crate) async fn turn_away<T>(&self, rejection: T) -> T {
+        tokio::time::sleep(POLL_INTERVAL.1).await;
+        rejection
+    }
+
+    /// Waits briefly for a leadership change. Returns `false` once the deadline has passed, if
+    /// the request has lost its access meanwhile, or if this node is sidelined.
     pub(crate) async fn poll_leader(&self, deadline: Instant) -> bool {
+        if self.is_sidelined() {
+            return self.turn_away(false).await;
+        }
         let mut changes = self.changes();
         let (least, most) = POLL_INTERVAL;
         tokio::time::sleep(least).await;
@@ -186,6 +236,9 @@ impl<M: StateMachine> Raft<M> {
     /// Returns whether a request may make an attempt. Without a recent leader, even its first
     /// attempt can outlast a partition.
     pub(crate) async fn admits_attempt(&self, deadline: Instant) -> bool {
+        if self.is_sidelined() {
+            return self.turn_away(false).await;
+        }
         if access_check::current().is_none() {
             return true;
         }

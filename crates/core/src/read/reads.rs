@@ -176,7 +176,8 @@ impl<M: StateMachine> Reads<M> {
         }))
     }
 
-    /// Waits for `ready`. Fails if the deadline passes or this node goes out of service first.
+    /// Waits for `ready`. Fails if the deadline passes, or if this node goes out of service or is
+    /// sidelined first.
     async fn with_deadline<T>(
         &self,
         level: ReadLevel,
@@ -193,6 +194,9 @@ impl<M: StateMachine> Reads<M> {
                     self.state.wait_until_confirmed().await;
                     Ok(ready)
                 } => ready,
+                () = self.raft.wait_until_sidelined() => {
+                    self.raft.turn_away(Err(ReadError::NotLeader { leader: None })).await
+                }
             }
         };
         let ready = tokio::time::timeout_at(until, trusted).await;

@@ -3,7 +3,7 @@
 use crate::codec::CodecError;
 use crate::state::{
     Catalog, Contact, CutNeed, Done, Fault, Frontier, KeyLimits, Keys, LeaseClock, Loads, LogSize,
-    Lookahead, Metadata, Origin, Retention, Ticker, Trust, TrustEvent, Writing,
+    Lookahead, Metadata, Origin, Retention, Syncs, Ticker, Trust, TrustEvent, Writing,
 };
 use crate::{
     AppliedState, Binding, DatabaseId, DirectoryId, EntryId, LogIndex, LogStore, MachineError,
@@ -99,6 +99,7 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub ticker: Ticker,
     pub retention: Arc<Retention>,
     pub log_size: Arc<LogSize>,
+    pub syncs: Arc<Syncs>,
 }
 
 impl<M: StateMachine> LocalState<M> {
@@ -134,6 +135,7 @@ impl<M: StateMachine> LocalState<M> {
             stored_at_start: log.state().last.map(|id| id.index),
             frontier: Arc::default(),
             lease_clock: LeaseClock::new(env.clock.clone(), &settings),
+            syncs: Arc::new(Syncs::new(&settings)),
             machine,
             log,
             env,

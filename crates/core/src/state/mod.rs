@@ -18,6 +18,7 @@
 //! | `epochs` | speculative execution on the leader |
 //! | `checkpoint` | making the state durable |
 //! | `retention`, `log_size` | deciding which entries may be purged |
+//! | `syncs` | what waits for the log's disk, and whether that disk is stalled |
 //! | `contact` | leader contact and data freshness |
 //! | `frontier`, `lease_clock` | what a read under a lease waits for, and the time of leases |
 //! | `ticker` | aligned timers for periodic tasks |
@@ -42,6 +43,7 @@ mod members;
 mod replace;
 mod replay;
 mod retention;
+mod syncs;
 mod tenants;
 mod ticker;
 mod trust;
@@ -67,6 +69,7 @@ pub(crate) use members::Members;
 pub use members::{Cluster, ClusterMember};
 pub(crate) use replace::Replacer;
 pub(crate) use retention::{Hold, Retention};
+pub(crate) use syncs::{SYNC_CHECK_INTERVAL, Syncs};
 pub(crate) use tenants::CutNeed;
 pub(crate) use ticker::Ticker;
 pub(crate) use trust::{Fault, Trust, TrustEvent};

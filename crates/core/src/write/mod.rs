@@ -31,6 +31,6 @@ pub(crate) use counters::Counters;
 pub(crate) use proposer::Proposer;
 pub use queue::WriterHolder;
 pub use reserve::{CommitOutcome, PendingStep, ReserveOptions, Reserved};
-pub(crate) use writers::Writers;
+pub(crate) use writers::{Pause, Writer, Writers};
 pub use writes::Route;
 pub(crate) use writes::Writes;

@@ -509,8 +509,8 @@ impl<M: StateMachine> Proposer<M> {
         let deadline = Instant::now() + STALL_TIMEOUTS_MAX * raft.election_timeout_max();
         loop {
             let mut proposal = raft.propose(epoch.term, command.clone()).await?;
-            // The quorum can lapse until Raft's task sees the command, as while that task waits for
-            // a purge of the log. The rejection would cost a transaction its turn.
+            // The quorum can lapse until Raft's task sees the command, as on an overloaded
+            // machine. The rejection would cost a transaction its turn.
             let may_repeat = async {
                 raft.rejects_for_now(&mut proposal).await
                     && raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await

@@ -11,6 +11,7 @@
 use crate::raft::{Raft, StepDown, Tasks};
 use crate::read::Rounds;
 use crate::state::WriteState;
+use crate::write::queue::PauseKind;
 use crate::write::requests::Requests;
 use crate::write::{Counters, Proposer};
 use crate::{DatabaseId, StateMachine, WriteError};
@@ -44,12 +45,28 @@ impl<M: StateMachine> Writer<M> {
         // This cannot fail, because `database` owns the sender.
         in_flight.wait_for(|count| *count == 0).await.ok();
     }
+
+    /// Waits for the requests that are running now, unless they belong to a transaction.
+    pub(crate) async fn wait_for_running_requests(&self) {
+        if self.queue.holder().is_none() {
+            self.queue.wait_for_progress().await;
+            // They have ended whether or not they were applied.
+            self.database.in_flight.after_newest().is_applied().await;
+        }
+    }
+}
+
+/// One pause of the queues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct PauseScope {
+    /// The database, or `None` for all. That includes the writers that start meanwhile.
+    only: Option<DatabaseId>,
+    kind: PauseKind,
 }
 
 struct State<M: StateMachine> {
     further: BTreeMap<DatabaseId, Arc<Writer<M>>>,
-    /// The database of each pause, or `None` for all. They include writers that start meanwhile.
-    pauses: Vec<Option<DatabaseId>>,
+    pauses: Vec<PauseScope>,
     is_closed: bool,
 }
 
@@ -140,8 +157,8 @@ impl<M: StateMachine> Writers<M> {
             queue: Arc::new(Requests::<M>::new(&local.settings)),
         });
         writer.queue.copy_reclaims(&self.default.queue);
-        let pauses = state.pauses.iter().filter(|only| writer.is_among(**only));
-        pauses.for_each(|_| writer.queue.begin_pause());
+        let pauses = state.pauses.iter().filter(|it| writer.is_among(it.only));
+        pauses.for_each(|it| writer.queue.begin_pause(it.kind));
         if let Some(outdated) = state.further.insert(id, writer.clone()) {
             outdated.queue.close(&WriteError::Unbound);
         }
@@ -197,20 +214,34 @@ impl<M: StateMachine> Writers<M> {
 
     /// Pauses the queues of all databases until the returned guard is dropped.
     pub(crate) fn pause(&self) -> Pause<'_, M> {
-        self.begin_pause(None)
+        self.begin_pause(None, PauseKind::Aborting)
     }
 
     /// Like [`pause`](Self::pause), for one database. It isn't opened, as its files may be lost.
     pub(crate) fn pause_one(&self, id: DatabaseId) -> Pause<'_, M> {
-        self.begin_pause(Some(id))
+        self.begin_pause(Some(id), PauseKind::Aborting)
     }
 
-    fn begin_pause(&self, only: Option<DatabaseId>) -> Pause<'_, M> {
+    /// Pauses the queue of one database or of all, but lets open transactions finish.
+    pub(crate) fn pause_patiently(&self, only: Option<DatabaseId>) -> Pause<'_, M> {
+        self.begin_pause(only, PauseKind::Patient)
+    }
+
+    fn begin_pause(&self, only: Option<DatabaseId>, kind: PauseKind) -> Pause<'_, M> {
+        let scope = PauseScope { only, kind };
         let mut state = self.state();
-        state.pauses.push(only);
+        state.pauses.push(scope);
         let writers = self.with(&state).filter(|it| it.is_among(only));
-        writers.for_each(|it| it.queue.begin_pause());
-        Pause(self, only)
+        writers.for_each(|it| it.queue.begin_pause(kind));
+        Pause(self, scope)
+    }
+
+    /// Returns whether any write is waiting, running or in flight.
+    pub(crate) fn are_busy(&self) -> bool {
+        let is_busy = |writer: &Arc<Writer<M>>| {
+            writer.queue.is_busy() || *writer.database.in_flight.count().borrow() > 0
+        };
+        self.with(&self.state()).any(is_busy)
     }
 
     /// Waits until no proposal of this node is in flight. The caller must have paused all queues.
@@ -238,16 +269,17 @@ impl<M: StateMachine> State<M> {
 }
 
 /// Keeps the queue of one database, or all queues, paused until it is dropped.
-pub(crate) struct Pause<'a, M: StateMachine>(&'a Writers<M>, Option<DatabaseId>);
+pub(crate) struct Pause<'a, M: StateMachine>(&'a Writers<M>, PauseScope);
 
 impl<M: StateMachine> Drop for Pause<'_, M> {
     fn drop(&mut self) {
-        let (mut state, only) = (self.0.state(), self.1);
-        let own = state.pauses.iter().position(|it| *it == only);
+        let scope = self.1;
+        let mut state = self.0.state();
+        let own = state.pauses.iter().position(|it| *it == scope);
         state
             .pauses
             .swap_remove(own.expect("every pause is listed"));
-        let writers = self.0.with(&state).filter(|it| it.is_among(only));
-        writers.for_each(|it| it.queue.end_pause());
+        let writers = self.0.with(&state).filter(|it| it.is_among(scope.only));
+        writers.for_each(|it| it.queue.end_pause(scope.kind));
     }
 }

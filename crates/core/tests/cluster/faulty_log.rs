@@ -27,7 +27,11 @@ pub(crate) struct FaultyLog {
     pub(crate) synced: Arc<Mutex<Option<EntryId>>>,
     /// The time of one sync, in milliseconds.
     pub(crate) sync_ms: Arc<AtomicU64>,
+    /// While the disk hangs, the operations that wait for it.
+    held: Arc<Mutex<Option<Vec<Completion>>>>,
 }
+
+type Completion = Box<dyn FnOnce() + Send>;
 
 /// Number of appends that a full log still accepts, for a new leader's first entries and for
 /// entries in flight.
@@ -48,6 +52,33 @@ impl FaultyLog {
         *self.stalled_until.lock().unwrap() = Some(Instant::now() + time);
     }
 
+    /// Keeps every operation from completing until [`resume`](Self::resume) is called.
+    pub(crate) fn hang(&self) {
+        *self.synced.lock().unwrap() = self.log.durable();
+        *self.held.lock().unwrap() = Some(Vec::new());
+    }
+
+    pub(crate) fn resume(&self) {
+        *self.synced.lock().unwrap() = None;
+        let held = self.held.lock().unwrap().take().unwrap();
+        held.into_iter().for_each(|complete| complete());
+    }
+
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.log.bytes_behind(self.durable().map(|id| id.index))
+    }
+
+    /// Delays `done` while the disk hangs.
+    fn unless_hung(&self, done: Done<()>) -> Done<()> {
+        let held = self.held.clone();
+        Box::new(move |result| {
+            if let Some(held) = &mut *held.lock().unwrap() {
+                return held.push(Box::new(move || done(result)));
+            }
+            done(result);
+        })
+    }
+
     /// Rejects an append without changing anything if there is no space, as a log on disk does.
     fn check_space(&self) -> Result<(), StorageError> {
         match &mut *self.left.lock().unwrap() {
@@ -64,6 +95,7 @@ impl FaultyLog {
 
     /// Queues this many syncs after the earlier ones, and delays `done` until they have ended.
     fn after_syncs(&self, syncs: u64, done: Done<()>) -> Done<()> {
+        let done = self.unless_hung(done);
         let time = Duration::from_millis(syncs * self.sync_ms.load(Ordering::Relaxed));
         if time.is_zero() {
             return done;
@@ -119,10 +151,10 @@ impl LogStore for FaultyLog {
         }
     }
     fn truncate_after(&self, last: Option<EntryId>, done: Done<()>) {
-        self.log.truncate_after(last, done);
+        self.log.truncate_after(last, self.unless_hung(done));
     }
     fn purge(&self, upto: EntryId, done: Done<()>) {
-        self.log.purge(upto, done);
+        self.log.purge(upto, self.unless_hung(done));
     }
     fn save_committed(&self, committed: Option<EntryId>) {
         self.log.save_committed(committed);

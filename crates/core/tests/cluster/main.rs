@@ -12,6 +12,7 @@ mod faulty_log;
 mod forward;
 mod genesis;
 mod host_names;
+mod hung_disk;
 mod idle;
 mod incremental_snapshots;
 mod keys;

@@ -139,6 +139,7 @@ impl Probes {
             store: self.peers.is_caught_up()
                 && self.gate.check().is_ok()
                 && status.out_of_service.is_none()
+                && !status.is_stalled
                 && !self.settings.is_configuring(),
             sync,
             database,

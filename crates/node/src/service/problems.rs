@@ -178,7 +178,12 @@ fn of_disk_space(used: u64, free: u64) -> Option<Problem> {
 
 fn of_cluster(raft: &sqlrep_core::Status) -> Vec<Problem> {
     let mut all = Vec::new();
-    if raft.leader.is_none() {
+    if raft.is_stalled {
+        all.push(Kind::DiskStalled.with(
+            "the disk has completed no sync for several seconds, so this node stores no writes; \
+             check the disk, or replace the node",
+        ));
+    } else if raft.leader.is_none() {
         all.push(Kind::NoLeader.with(match raft.removed {
             true => "this node was removed from its cluster",
             false if raft.is_outdated => sqlrep_core::OUTDATED_DIRECTORY,

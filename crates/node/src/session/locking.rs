@@ -30,11 +30,14 @@ use sqlrep_service::{Committed, End, SessionError, SessionOptions, WriterWait};
 use sqlrep_sql::{Outcome, Reader, Reply, Request};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::OwnedRwLockReadGuard;
 
 pub(super) struct LockingTransaction {
     context: Arc<SessionContext>,
     options: SessionOptions,
     leadership: Leadership<Machine>,
+    /// Keeps the leadership from following a singleton while the transaction has only read.
+    transfer_delay: Option<OwnedRwLockReadGuard<()>>,
     state: State,
     /// Pragmas that are run before the first write.
     pragmas: LeadingPragmas,
@@ -52,15 +55,25 @@ const NEEDS_WRITER: NeedsWriter = Reader::needs_writer;
 
 impl LockingTransaction {
     /// Begins a transaction that only reads until its first write.
-    pub(super) fn deferred(
+    pub(super) async fn deferred(
         context: Arc<SessionContext>,
         options: SessionOptions,
+    ) -> Result<Self, SessionError> {
+        let transfers = context.member.delay_transfers().await;
+        Self::new(context, options, Some(transfers))
+    }
+
+    fn new(
+        context: Arc<SessionContext>,
+        options: SessionOptions,
+        transfers: Option<OwnedRwLockReadGuard<()>>,
     ) -> Result<Self, SessionError> {
         let leadership = context.member.leadership()?;
         Ok(Self {
             context,
             options,
             leadership,
+            transfer_delay: transfers,
             state: State::Deferred,
             pragmas: LeadingPragmas::default(),
             holds_writer: Arc::default(),
@@ -73,7 +86,7 @@ impl LockingTransaction {
         options: SessionOptions,
         wait: Option<WriterWait>,
     ) -> Result<Self, SessionError> {
-        let mut begun = Self::deferred(context, options)?;
+        let mut begun = Self::new(context, options, None)?;
         let writer = lock_writer(&begun.context, &begun.options, wait, None).await?;
         begun.hold(writer);
         Ok(begun)
@@ -81,6 +94,8 @@ impl LockingTransaction {
 
     fn hold(&mut self, writer: Reserved<Machine>) {
         self.state = State::Writing(Box::new(writer));
+        // A transfer waits for the holder of the writer anyway, and for longer.
+        self.transfer_delay = None;
         self.holds_writer.store(true, Ordering::Relaxed);
     }
 

@@ -79,7 +79,7 @@ impl SessionOpener {
                 Box::new(LockingTransaction::immediate(context, options, wait).await?)
             }
             (Concurrency::Locking(_), Mode::Page, false) => {
-                Box::new(LockingTransaction::deferred(context, options)?)
+                Box::new(LockingTransaction::deferred(context, options).await?)
             }
             (Concurrency::Locking(wait), Mode::Statement, true) => {
                 Box::new(ReplayedTransaction::immediate(context, options, wait).await?)

@@ -36,6 +36,7 @@ kinds! {
     MemberUnreachable = "member_unreachable",
     OutOfService = "out_of_service",
     Suspected = "suspected",
+    DiskStalled = "disk_stalled",
     DiskFull = "disk_full",
     DiskLow = "disk_low",
     CheckpointFailed = "checkpoint_failed",

@@ -19,8 +19,6 @@ pub(crate) struct ExclusiveRequest {
     pub grace: Duration,
     /// Whether the transaction had the writer before, and goes to the front of the queue.
     pub reclaims: bool,
-    /// Whether the request belongs to a leadership transfer instead of a transaction.
-    pub is_transfer: bool,
     /// A description of the client, for the status and the log.
     pub client: String,
 }
@@ -56,7 +54,6 @@ pub(crate) struct ExclusiveTicket<'a, Q, R, G> {
 pub(super) struct Holder {
     /// The sequence number that the transaction had in the queue.
     number: u64,
-    is_transfer: bool,
     client: String,
     since: Instant,
 }
@@ -143,7 +140,6 @@ impl<Q, R, G> Queue<Q, R, G> {
     ) {
         state.holder = Some(Holder {
             number,
-            is_transfer: request.is_transfer,
             client: request.client.clone(),
             since: Instant::now(),
         });
@@ -180,8 +176,7 @@ impl<Q, R, G> State<Q, R, G> {
 
     /// Returns whether a transaction holds the writer or will hold it before the item `number`.
     pub(super) fn follows_transaction(&self, number: u64) -> bool {
-        self.holder.as_ref().is_some_and(|it| !it.is_transfer)
-            || self.exclusive.first().is_some_and(|first| *first < number)
+        self.holder.is_some() || self.exclusive.first().is_some_and(|first| *first < number)
     }
 }
 

@@ -81,6 +81,17 @@ struct State<Q, R, G> {
     closed: Option<WriteError>,
     /// Number of active pauses. Nothing is taken out while it is nonzero.
     pauses: usize,
+    /// Number of those pauses that abort the transaction that holds the writer.
+    aborting_pauses: usize,
+}
+
+/// What a pause does to the transaction that holds the writer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PauseKind {
+    /// The transaction is aborted after its grace period.
+    Aborting,
+    /// The transaction may finish.
+    Patient,
 }
 
 /// The write queue. `G` is the value that grants exclusive use of the writer.
@@ -119,6 +130,7 @@ impl<Q, R, G> Queue<Q, R, G> {
             unclaimed: None,
             closed: None,
             pauses: 0,
+            aborting_pauses: 0,
         };
         Self {
             state: Mutex::new(state),
@@ -224,23 +236,27 @@ impl<Q, R, G> Queue<Q, R, G> {
 
     /// Pauses the queue until the returned guard is dropped. New requests are still accepted.
     pub(crate) fn pause(&self) -> QueuePause<'_, Q, R, G> {
-        self.begin_pause();
+        self.begin_pause(PauseKind::Aborting);
         QueuePause(self)
     }
 
-    pub(super) fn begin_pause(&self) {
-        self.state().pauses += 1;
+    pub(super) fn begin_pause(&self, kind: PauseKind) {
+        let mut state = self.state();
+        state.pauses += 1;
+        state.aborting_pauses += usize::from(kind == PauseKind::Aborting);
         self.filled.notify_one();
     }
 
-    pub(super) fn end_pause(&self) {
-        self.state().pauses -= 1;
+    pub(super) fn end_pause(&self, kind: PauseKind) {
+        let mut state = self.state();
+        state.pauses -= 1;
+        state.aborting_pauses -= usize::from(kind == PauseKind::Aborting);
         self.filled.notify_one();
     }
 
-    /// Waits until the queue is paused. Only the proposer may call this.
+    /// Waits for a pause that aborts transactions. Only the proposer may call this.
     pub(crate) async fn wait_until_paused(&self) {
-        while self.state().pauses == 0 {
+        while self.state().aborting_pauses == 0 {
             self.filled.notified().await;
         }
     }
@@ -257,6 +273,21 @@ impl<Q, R, G> Queue<Q, R, G> {
     pub(crate) async fn wait_until_submitted(&self) {
         // This cannot fail, because `self` owns the sender.
         self.out.subscribe().wait_for(|out| *out == 0).await.ok();
+    }
+
+    /// Like [`wait_until_submitted`](Self::wait_until_submitted), but ends at the first progress,
+    /// so that the queue needn't be paused.
+    pub(crate) async fn wait_for_progress(&self) {
+        let mut out = self.out.subscribe();
+        if *out.borrow_and_update() > 0 {
+            // This cannot fail, because `self` owns the sender.
+            out.changed().await.ok();
+        }
+    }
+
+    /// Returns whether anything is queued, or was taken out and isn't in flight yet.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.len() > 0 || *self.out.borrow() > 0
     }
 
     /// Records that a batch that was taken out is now in flight or completed. Called by the
@@ -353,7 +384,7 @@ pub(crate) struct QueuePause<'a, Q, R, G>(&'a Queue<Q, R, G>);
 
 impl<Q, R, G> Drop for QueuePause<'_, Q, R, G> {
     fn drop(&mut self) {
-        self.0.end_pause();
+        self.0.end_pause(PauseKind::Aborting);
     }
 }
 
@@ -373,7 +404,7 @@ impl<Q, R, G> State<Q, R, G> {
             Waiting::Exclusive(exclusive) if exclusive.request.reclaims => self.count,
             _ => LAST_RECLAIM + self.count,
         };
-        if matches!(&waiting, Waiting::Exclusive(it) if !it.request.is_transfer) {
+        if matches!(&waiting, Waiting::Exclusive(_)) {
             self.exclusive.insert(number);
         }
         self.waiting.insert(number, waiting);

@@ -64,9 +64,6 @@ pub struct ReserveOptions {
     /// the queue.
     #[doc(hidden)]
     pub reclaims: bool,
-    /// Whether the request only marks the turn of a leadership transfer. Clients that wait for it
-    /// aren't told that the database is busy.
-    pub(crate) is_transfer: bool,
     /// A description of the client, for the status and the log.
     pub client: String,
 }
@@ -84,7 +81,6 @@ impl ReserveOptions {
             pipelined: false,
             grace: Duration::ZERO,
             reclaims: false,
-            is_transfer: false,
             client: String::new(),
         }
     }
@@ -178,7 +174,6 @@ impl<M: StateMachine> Writes<M> {
             pipelined,
             grace: options.grace,
             reclaims: options.reclaims,
-            is_transfer: options.is_transfer,
             client: options.client,
         };
         let granted = match self.take_standing(&writer, &request) {

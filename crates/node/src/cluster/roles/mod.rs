@@ -55,7 +55,10 @@ impl Roles {
         let member = &self.peers.member;
         let status = member.status();
         RoleOffer {
-            is_healthy: status.caught_up && !status.is_full && member.distrust_reason().is_none(),
+            is_healthy: status.caught_up
+                && !status.is_full
+                && !status.is_stalled
+                && member.distrust_reason().is_none(),
             pass: (self.authorizer.as_ref().map(|it| it.pass())).unwrap_or_default(),
             ..self.own.clone()
         }

@@ -13,6 +13,7 @@ mod disk_full;
 mod divergence;
 mod failover;
 mod health;
+mod hung_disk;
 mod idle_backup;
 mod internal_error;
 mod locking_transactions;

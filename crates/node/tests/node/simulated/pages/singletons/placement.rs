@@ -3,6 +3,7 @@
 use super::*;
 use crate::simulated::world::write;
 use sqlrep_pages_wire::Response;
+use sqlrep_service::SessionOptions;
 
 const PAUSE: Duration = Duration::from_millis(400);
 
@@ -104,7 +105,89 @@ fn a_minor_writer_and_a_read_replica_leave_the_leadership_alone() {
     });
 }
 
+/// Runs transactions of 0.4 s in the database `shop`, none of which may fail.
+async fn use_shop_until(node: &Node, begin: Begin, end: Instant) {
+    let shop = node.catalog().open("shop").await.unwrap();
+    let first = match begin {
+        Begin::Immediate => "INSERT INTO t (x) VALUES (1)",
+        _ => "SELECT count(*) FROM t",
+    };
+    while Instant::now() < end {
+        let session = shop.open(SessionOptions::new(begin)).await.unwrap();
+        for sql in [first, "INSERT INTO t (x) VALUES (2)"] {
+            let request = sessions::request_of(&[sql]);
+            shop.run(session, request).await.unwrap();
+            sleep(PAUSE / 2).await;
+        }
+        shop.commit(session).await.unwrap();
+    }
+}
+
+async fn create_shop(node: &Node) {
+    databases::enable(node).await.unwrap();
+    node.catalog().create("shop").await.unwrap();
+    databases::write(node, "shop", "CREATE TABLE t (x)").await;
+}
+
+async fn write_quickly_until(program: &mut Client, end: Instant) {
+    while Instant::now() < end {
+        execute(program, INCREMENT).await;
+        sleep(SECOND / 10).await;
+    }
+}
+
+fn following_fails_no_transaction_of_another_database() {
+    for begin in [Begin::Immediate, Begin::Deferred] {
+        simulated(async || {
+            let (nodes, first, home) = start(&mut World::new(25)).await;
+            create_shop(&nodes[first]).await;
+            let mut program = run_on(&nodes[home], "web").await;
+            let end = Instant::now() + 15 * SECOND;
+            tokio::join!(
+                write_quickly_until(&mut program, end),
+                use_shop_until(&nodes[3 - first - home], begin, end),
+            );
+            assert_eq!(leader(&nodes), home, "{begin:?}");
+        });
+    }
+}
+
+fn following_waits_for_a_long_transaction_that_has_only_read() {
+    simulated(async || {
+        let (nodes, first, home) = start(&mut World::new(26)).await;
+        let options = SessionOptions {
+            idle_max: 60 * SECOND,
+            total_max: 60 * SECOND,
+            ..SessionOptions::new(Begin::Deferred)
+        };
+        let session = nodes[first].database().open(options).await.unwrap();
+        let read = sessions::run(&nodes[first], session, &["SELECT count(*) FROM t"]);
+        read.await.unwrap();
+        let mut program = run_on(&nodes[home], "web").await;
+        write_for(&mut program, 15).await;
+        sessions::commit(&nodes[first], session).await.unwrap();
+        write_for(&mut program, 25).await;
+        assert_eq!(leader(&nodes), home);
+    });
+}
+
+fn a_program_that_keeps_starting_elsewhere_stops_moving_the_leadership() {
+    simulated(async || {
+        let (nodes, _, _) = start(&mut World::new(27)).await;
+        let mut moves = 0;
+        for _ in 0..6 {
+            let home = (leader(&nodes) + 1) % 3;
+            write_for(&mut run_on(&nodes[home], "web").await, 15).await;
+            moves += u32::from(leader(&nodes) == home);
+        }
+        assert_eq!(moves, 3);
+    });
+}
+
 test_in_mode!(page, Page:
+    following_fails_no_transaction_of_another_database,
+    following_waits_for_a_long_transaction_that_has_only_read,
+    a_program_that_keeps_starting_elsewhere_stops_moving_the_leadership,
     the_leadership_follows_each_instance_within_13_seconds,
     a_manual_transfer_holds_under_every_leader_until_the_next_start,
     singletons_that_write_in_turns_move_the_leadership_once,
