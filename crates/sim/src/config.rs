@@ -8,6 +8,9 @@ use sqlrep_node::{CheckpointPolicy, Mode, Profile};
 use sqlrep_sql::Rules;
 use std::time::Duration;
 
+/// The limit of the entries that a leader hasn't synced, if disks hang.
+pub(crate) const UNSYNCED_BYTES_MAX: usize = 256 << 10;
+
 /// The settings of the continuous backup.
 #[derive(Clone)]
 pub(crate) struct BackupConfig {
@@ -73,6 +76,8 @@ pub(crate) struct SimulationConfig {
     pub(crate) is_mixed: bool,
     /// Number of databases, including the default one.
     pub(crate) databases: usize,
+    /// Whether disks pause and hang. It takes long, so only a third of the seeds have it.
+    pub(crate) has_hanging_disks: bool,
 }
 
 impl SimulationConfig {
@@ -81,9 +86,38 @@ impl SimulationConfig {
         seed % 7 == 4 && self.mode == Mode::Page && !self.file_loads && !self.is_mixed
     }
 
-    /// Generates a configuration. It often has very small limits, so that rare code paths run
-    /// often.
+    /// Returns whether the clients include singletons. Their frozen instances hold up the other
+    /// writers, which other seeds must leave alone.
+    pub(crate) fn has_singletons(&self, seed: u64) -> bool {
+        matches!(seed % 7, 0 | 1 | 4) && self.mode == Mode::Page
+    }
+
+    /// Generates a configuration. Four in five behave like a cluster that has run for years.
     pub(crate) fn generate(seed: u64) -> Self {
+        let mut config = Self::choose(seed);
+        if Random::new(seed, "aged").chance(80) {
+            config.age();
+        }
+        config
+    }
+
+    /// Lowers the limits that a short run wouldn't reach.
+    fn age(&mut self) {
+        self.checkpoint.entries_max = self.checkpoint.entries_max.min(200);
+        self.log_retention_entries = self.log_retention_entries.min(200);
+        if !self.full_disks {
+            self.log_segment_bytes = self.log_segment_bytes.min(128 << 10);
+        }
+        if let Some(backup) = &mut self.backup {
+            let levels = &mut backup.levels;
+            levels.snapshot = levels.snapshot.min(Duration::from_secs(8));
+            levels.keep = levels.keep.min(Duration::from_secs(10));
+            levels.keep_changes = levels.keep_changes.min(Duration::from_secs(10));
+        }
+    }
+
+    /// Chooses each limit at random. Many are very small, so that rare code paths run often.
+    fn choose(seed: u64) -> Self {
         let random = Random::new(seed, "shape");
         let full_disks = random.chance(40);
         let entries_max = *random.pick(&[5, 50, 500, 1_000_000]);
@@ -130,6 +164,7 @@ impl SimulationConfig {
                 true => DATABASES.len(),
                 false => 1,
             },
+            has_hanging_disks: matches!(seed % 17, 2 | 8 | 9 | 11 | 14 | 15),
         }
     }
 }

@@ -27,7 +27,7 @@
 //! The following parts are simulated:
 //!
 //! - sockets and the network (turmoil), and processes that can be frozen;
-//! - disks, with sync latency, power loss, torn writes, I/O errors and running out of space;
+//! - disks, with sync latency, hangs, power loss, torn writes, I/O errors and running out of space;
 //! - the object store and its faults;
 //! - clocks, randomness and threads: each step of a worker is an event in simulated time.
 //!
@@ -51,6 +51,8 @@
 //! - No term has two leaders.
 //! - All nodes have the same checksum at the same index, and identical files at the same position.
 //! - After all faults end, every node serves writes and linearizable reads within a time limit.
+//! - A pause of the leader's disk causes no election. While one disk hangs, its node reports that,
+//!   its unsynced entries stay bounded, and writes resume within 10 s.
 //! - Every call returns within its timeout.
 //! - A node exits unexpectedly only if its disk failed.
 //! - The files that a node leaves pass the integrity checks of the store and of plain SQLite.
@@ -72,6 +74,7 @@ mod config;
 mod deprecated;
 mod differential;
 mod faults;
+mod hanging;
 mod history;
 mod hosts;
 mod initial_data;
@@ -112,6 +115,8 @@ pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
     &faults::stalls::KINDS,
+    &[faults::hangs::HANGING],
+    &simulation::disk_trial::COUNTERS,
     &[client::failovers::DEPOSED_READS, simulation::FIVE_NODES],
     &machine::CHANGES,
     &client::leases::COUNTERS,

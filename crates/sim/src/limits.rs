@@ -1,8 +1,10 @@
-//! Lowers a node's limits, so that three databases cause the evictions and queues of thousands.
+//! Lowers a node's limits, so that three databases cause the evictions and queues of thousands, and
+//! counts how often limits are reached.
 
 use crate::random::Random;
 use crate::world::World;
 use sqlrep_env::{Capacity, Executor, Wake, Worker};
+use sqlrep_service::Status;
 use std::sync::Arc;
 
 const EVICTIONS: &str = "evicted databases";
@@ -11,16 +13,30 @@ const CROWDED_WRITERS: &str = "writers above the limit";
 const QUEUED_UPLOADS: &str = "queued uploads";
 const QUEUED_JOBS: &str = "queued maintenance jobs";
 pub(crate) const REOPENED_FILES: &str = "reopened files of databases";
+const PURGES: &str = "purges of the log";
+const REMOVED_SEGMENTS: &str = "removed segments of the log";
 
 /// The counter names for the limits that were reached.
-pub(crate) const COUNTERS: [&str; 6] = [
+pub(crate) const COUNTERS: [&str; 8] = [
     EVICTIONS,
     URGENT_CUTS,
     CROWDED_WRITERS,
     QUEUED_UPLOADS,
     QUEUED_JOBS,
     REOPENED_FILES,
+    PURGES,
+    REMOVED_SEGMENTS,
 ];
+
+/// Counts what only an old node does, given two consecutive samples of its status.
+pub(crate) fn count_aging(world: &World, before: &Status, after: &Status) {
+    if after.log.purged > before.log.purged {
+        world.count(PURGES);
+    }
+    if after.log.bytes < before.log.bytes {
+        world.count(REMOVED_SEGMENTS);
+    }
+}
 
 /// Returns the value to which `seed` lowers the limit `name`, if it does. A third of the seeds
 /// lower every limit to 1, a third lower none, and the others choose for each limit.

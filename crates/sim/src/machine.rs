@@ -9,7 +9,8 @@ use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
 use crate::client::journal;
 use crate::config::SimulationConfig;
-use crate::limits::LimitedExecutor;
+use crate::hanging::{Hang, HangingExecutor, SharedHang};
+use crate::limits::{self, LimitedExecutor};
 use crate::random::Random;
 use crate::scratch::ScratchDisk;
 use crate::time::NodeClock;
@@ -19,6 +20,7 @@ use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedEntropy, SimulatedExecutor};
 use sqlrep_node::{ContinuousBackup, Net, Node, NodeError, NodeOptions, Platform, Profile};
+use sqlrep_service::monitor::ProblemKind;
 use sqlrep_service::{Admin, Role, Status};
 use sqlrep_transport_tcp::Sockets;
 use std::collections::BTreeSet;
@@ -60,6 +62,8 @@ struct State {
     is_disk_in_use: bool,
     phase: Phase,
     status: Option<Status>,
+    /// Whether the node has reported the present hang of its disk as a problem.
+    reports_hang: bool,
     /// Whether a disk of this machine has ever failed an operation or corrupted data.
     disk_failed: bool,
     /// The generation of the database in which a bit was flipped.
@@ -96,6 +100,7 @@ pub(crate) struct Machine {
     pub(crate) shape: SimulationConfig,
     /// Extra latency of each step of a worker that writes to disk, in microseconds.
     pub(crate) slow_us: Arc<AtomicU64>,
+    hang: SharedHang,
     /// The offset of the machine's wall clock from the true time.
     pub(crate) clock_error_ms: Arc<AtomicI64>,
     /// The total time for which the machine's processes have been stopped.
@@ -145,6 +150,7 @@ impl Machine {
             world: world.clone(),
             shape: shape.clone(),
             slow_us: Arc::default(),
+            hang: SharedHang::default(),
             clock_error_ms: Arc::default(),
             stopped_ms: Arc::default(),
             suspended_ms: Arc::default(),
@@ -156,6 +162,7 @@ impl Machine {
                 boots: 0,
                 phase: Phase::Off,
                 status: None,
+                reports_hang: false,
                 is_disk_in_use: false,
                 disk_failed: false,
                 corrupt_generation: None,
@@ -219,12 +226,29 @@ impl Machine {
         (state.disk, state.corrupt_generation) = (copy.disk, copy.corrupt_generation);
     }
 
+    /// Makes the disk hang, also for later processes, or lets it continue.
+    pub(crate) fn set_hang(&self, hang: Option<Hang>) {
+        if std::mem::replace(&mut *self.hang.lock(), hang) != hang {
+            self.note(format_args!("has a disk that hangs: {hang:?}"));
+        }
+        self.state().reports_hang = false;
+    }
+
+    pub(crate) fn reports_hang(&self) -> bool {
+        self.state().reports_hang
+    }
+
     pub(crate) fn send_command(&self, what: ProcessCommand) {
         self.commands.send_replace(what);
     }
 
     pub(crate) fn status(&self) -> Option<Status> {
         self.state().status.clone()
+    }
+
+    /// Returns a part of the last status, without the cost of a copy.
+    pub(crate) fn read_status<T>(&self, read: impl FnOnce(&Status) -> T) -> Option<T> {
+        self.state().status.as_ref().map(read)
     }
 
     /// Returns the term in which the node believed that it leads, at its last status.
@@ -280,7 +304,10 @@ impl Machine {
             entropy: Arc::new(SimulatedEntropy::new(seed)),
             executor: Arc::new(LimitedExecutor {
                 inner: SamplingExecutor {
-                    inner: SimulatedExecutor::new(timer, cost),
+                    inner: HangingExecutor {
+                        inner: SimulatedExecutor::new(timer, cost),
+                        hang: self.hang.clone(),
+                    },
                     sampler,
                 },
                 world: self.world.clone(),
@@ -312,6 +339,9 @@ impl Machine {
         options.checkpoint = self.shape.checkpoint;
         options.log_segment_bytes = self.shape.log_segment_bytes;
         options.log_retention_entries = self.shape.log_retention_entries;
+        if self.shape.has_hanging_disks {
+            options.unsynced_bytes_max = crate::config::UNSYNCED_BYTES_MAX;
+        }
         let page_bytes = self.shape.page_bytes.to_string();
         options.cluster_settings = [
             ("page_bytes", page_bytes),
@@ -505,6 +535,7 @@ impl Machine {
                 () = tokio::time::sleep(STATUS_INTERVAL) => {
                     sampler.sample();
                     self.sample_status(&node.status());
+                    self.sample_problems(&node);
                 }
             }
             let command = *commands.borrow_and_update();
@@ -547,7 +578,20 @@ impl Machine {
                 name(self.number)
             ));
         }
-        self.state().status = Some(status.clone());
+        let previous = self.state().status.replace(status.clone());
+        if let Some(previous) = previous {
+            limits::count_aging(&self.world, &previous, status);
+        }
+    }
+
+    fn sample_problems(&self, node: &Node) {
+        if self.hang.lock().is_none() {
+            return;
+        }
+        let admin = node.admin();
+        let monitor = admin.monitor().expect("every node has a monitor");
+        let mut problems = monitor.own_problems().into_iter();
+        self.state().reports_hang = problems.any(|it| it.kind == ProblemKind::DiskStalled.name());
     }
 }
 

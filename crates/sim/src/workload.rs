@@ -107,8 +107,7 @@ impl Workload {
         if let Some(shared) = shared {
             tasks.spawn((self.client(CLIENTS + 3)).read_under_leases(service.clone(), shared));
         }
-        // Frozen instances hold up the other writers, which other seeds must leave alone.
-        if matches!(self.world.seed % 7, 0 | 1 | 4) {
+        if self.machine.shape.has_singletons(self.world.seed) {
             tasks.spawn(self.client(CLIENTS + 5).supervise(service.clone()));
         }
         for number in (CLIENTS + 6..CLIENTS + 8).filter(|_| self.machine.shape.chains) {

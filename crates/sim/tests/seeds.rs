@@ -52,6 +52,21 @@ fn leadership_follows_a_singleton() {
     assert_eq!(report.counts["leaders that followed a singleton"], 1);
 }
 
+/// Rule 52: the cluster rides out a pause of the leader's disk, and replaces a leader whose disk
+/// hangs.
+#[test]
+fn old_cluster_survives_disks_that_pause_and_hang() {
+    let report = sqlrep_sim::run(2);
+    assert_eq!(report.problems, Vec::<String>::new());
+    for counter in [
+        "pauses of a leader's disk without an election",
+        "hung disks of a leader",
+        "purges of the log",
+    ] {
+        assert!(report.counts.contains_key(counter), "{:?}", report.counts);
+    }
+}
+
 /// Runs seeds whose change feed must be complete, until one of them has included a snapshot install
 /// and a failover. The first seed normally does, but this build doesn't replay a seed exactly.
 fn assert_feed_reproduces_the_tables(seeds: [u64; 2]) {

@@ -149,7 +149,7 @@ impl Faults {
     }
 
     /// Returns the running node that last reported being leader of the highest term.
-    pub(super) fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         let leaders = self.machines.iter().filter_map(|machine| {
             let status = machine.status()?;
             (status.role == Role::Leader).then_some((status.term.0, machine.number))

@@ -5,6 +5,7 @@
 //! once.
 
 pub(crate) mod features;
+pub(crate) mod hangs;
 mod members;
 pub(crate) mod stalls;
 
@@ -48,6 +49,7 @@ enum Action {
     Repair,
     RestoreLatency,
     RestoreDiskSpeed(u64),
+    ResumeDisk(u64),
     RestoreFreeSpace(u64),
     Kill(u64, Loss),
     IsolateLeader(u64),
@@ -74,6 +76,7 @@ pub(crate) struct Faults {
     features: features::Schedule,
     members: members::Schedule,
     stalls: stalls::Schedule,
+    hangs: hangs::Schedule,
 }
 
 impl Faults {
@@ -108,6 +111,7 @@ impl Faults {
             bucket: bucket.clone(),
             members: members::Schedule::new(world, features.has_rewind()),
             stalls: stalls::Schedule::new(world),
+            hangs: hangs::Schedule::new(world, &machines[0].shape),
             features,
         }
     }
@@ -166,6 +170,7 @@ impl Faults {
         self.step_features(sim);
         self.step_members(sim);
         self.step_stalls(sim);
+        self.step_hangs();
     }
 
     /// Runs the scheduled actions that are due.
@@ -199,6 +204,7 @@ impl Faults {
                 self.world
                     .note(format_args!("{}'s disk is fast again", name(node)));
             }
+            Action::ResumeDisk(node) => self.machine(node).set_hang(None),
             Action::RestoreFreeSpace(node) => {
                 self.machine(node).disk().set_free_bytes(None);
                 self.world
@@ -479,6 +485,7 @@ impl Faults {
         for node in 1..=self.nodes() {
             let machine = self.machine(node).clone();
             machine.disk().heal();
+            machine.set_hang(None);
             machine.slow_us.store(0, Ordering::Relaxed);
             machine.clock_error_ms.store(0, Ordering::Relaxed);
             if machine.phase() == Phase::Off {

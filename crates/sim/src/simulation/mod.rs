@@ -1,8 +1,11 @@
 //! The driver of one simulation, from the first boot to the final checks.
 //!
 //! ```text
-//!   boot ─► faults and clients ─► heal ─► all nodes serve ─► nodes converge ─► shut down ─► checks
+//!   boot ─► faults and clients ─► heal ─► all nodes serve ─► one disk hangs (some seeds)
+//!     ─► nodes converge ─► shut down ─► checks
 //! ```
+
+pub(crate) mod disk_trial;
 
 use crate::bucket::Bucket;
 use crate::check;
@@ -111,8 +114,10 @@ impl Simulation {
         if !self.until(HEALED_MAX, served) {
             return self.report_unrecovered_nodes();
         }
-        let calm = self.world.now() + CALM;
-        self.until(HEALED_MAX, |simulation| simulation.world.now() >= calm);
+        self.wait(CALM);
+        if self.shape.has_hanging_disks {
+            self.run_disk_trial();
+        }
         self.world.begin(Stage::Quiet);
         let read = |simulation: &Self| {
             simulation.shape.file_loads || simulation.has_reached(Milestone::Read)
@@ -199,6 +204,10 @@ impl Simulation {
                 "the backup did not reach the final state within {BACKUP_MAX:?}"
             ));
         }
+    }
+
+    fn wait(&mut self, time: Duration) {
+        self.until(time, |_| false);
     }
 
     /// Advances time until `done` returns true. Returns false if that takes longer than `limit`.
