@@ -96,7 +96,17 @@ use std::process::ExitCode;
 
 /// Runs the command line in `args`, which starts with the program name.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let _flush = FlushLog;
     run_command(args).into()
+}
+
+/// Writes the rest of the log when it is dropped, and thus after a panic too.
+struct FlushLog;
+
+impl Drop for FlushLog {
+    fn drop(&mut self) {
+        logging::flush_before_exit();
+    }
 }
 
 /// Rewrites the spellings that clap can't express.

@@ -1,9 +1,16 @@
 //! Logging to standard error, as text or JSON lines.
 
+mod background;
+mod queue;
+
+pub(crate) use background::{flush_before_exit, write_to_stderr};
+
 use clap::ValueEnum;
+use queue::Queue;
 use serde::Deserialize;
 use sqlrep_vfs::{FatalLogFormat, log_fatal_signals};
 use std::io::{self, IsTerminal};
+use std::sync::Arc;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
@@ -73,7 +80,8 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
     })
 }
 
-/// Installs the global log subscriber, and handlers that log fatal signals.
+/// Installs the global log subscriber with its thread, and handlers that log fatal signals. The
+/// process must call [`flush_before_exit`] before it exits.
 ///
 /// # Errors
 ///
@@ -82,21 +90,29 @@ pub(crate) fn start(format: LogFormat, level: &str) -> Result<(), String> {
     start_with(format, level, LogOutput::default())
 }
 
-/// Options of the log that only Litestream's configuration file can set.
+/// Options of the log that only `sqlrep replicate` sets.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct LogOutput {
     /// Whether to log to standard output instead of standard error.
     pub(crate) stdout: bool,
     /// Whether each line includes its location in the source code.
     pub(crate) source: bool,
+    /// Whether each thread writes its own lines, and so waits for a slow reader instead of losing
+    /// any. That suits a command that ends by itself.
+    pub(crate) is_blocking: bool,
 }
 
 /// Like [`start`], with the options in `output`.
 pub(crate) fn start_with(format: LogFormat, level: &str, output: LogOutput) -> Result<(), String> {
-    let (writer, is_terminal) = if output.stdout {
-        (BoxMakeWriter::new(io::stdout), io::stdout().is_terminal())
-    } else {
-        (BoxMakeWriter::new(io::stderr), io::stderr().is_terminal())
+    let is_terminal = match output.stdout {
+        true => io::stdout().is_terminal(),
+        false => io::stderr().is_terminal(),
+    };
+    let queue = (!output.is_blocking).then(Arc::<Queue>::default);
+    let writer = match &queue {
+        Some(queue) => BoxMakeWriter::new(queue.clone()),
+        None if output.stdout => BoxMakeWriter::new(io::stdout),
+        None => BoxMakeWriter::new(io::stderr),
     };
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(level)?)
@@ -111,6 +127,10 @@ pub(crate) fn start_with(format: LogFormat, level: &str, output: LogOutput) -> R
         LogFormat::Json => builder.json().with_ansi(false).try_init(),
     };
     started.map_err(|error| format!("failed to initialize logging: {error}"))?;
+    if let Some(queue) = queue {
+        background::start(queue, format, output.stdout)
+            .map_err(|error| format!("failed to start the logging thread: {error}"))?;
+    }
     for word in unknown_levels(level) {
         tracing::warn!("unknown log level {word:?}; expected error, warn, info, debug or trace");
     }

@@ -7,12 +7,12 @@
 //! stored text could otherwise inject escape sequences. Results in a file or a pipe are unchanged.
 
 use crate::exit::Exit;
-use crate::secrets;
+use crate::{logging, secrets};
 use std::io::{self, ErrorKind, IsTerminal, Write};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 
-/// Width of the transient line on the screen. It changes only while standard error is locked.
-static TRANSIENT_COLUMNS: AtomicUsize = AtomicUsize::new(0);
+/// Width of the transient line on the screen. The lock is held while a message is written.
+static TRANSIENT_COLUMNS: Mutex<usize> = Mutex::new(0);
 
 pub(crate) fn out(text: &str) -> io::Result<()> {
     ignore_broken_pipe(write(&mut stdout(), text))
@@ -111,12 +111,14 @@ pub(crate) fn closing_note(line: &str) {
 }
 
 fn write_note(text: &str, transient_columns: usize) {
-    let mut stderr = io::stderr().lock();
-    let blank = match TRANSIENT_COLUMNS.swap(transient_columns, Ordering::Relaxed) {
+    let mut shown = TRANSIENT_COLUMNS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    let blank = match std::mem::replace(&mut *shown, transient_columns) {
         0 => String::new(),
         columns => " ".repeat(columns) + "\r",
     };
-    write(&mut stderr, &(blank + text)).ok();
+    logging::write_to_stderr(&(blank + text));
 }
 
 /// Prints an error in the same format as clap, with any secrets from the command line redacted.

@@ -5,10 +5,12 @@
 //! async-signal-safe calls. Then it calls the previous handler, which is how the Rust runtime
 //! reports a stack overflow, and raises the signal again with its default action: the exit status
 //! and the core dump are the same as without this module.
+//!
+//! If a blocked standard error keeps the handler from finishing, an alarm aborts the process.
 
 use jiff::Timestamp;
 use jiff::tz::Offset;
-use libc::{c_int, c_void, siginfo_t};
+use libc::{c_int, c_uint, c_void, siginfo_t};
 use std::sync::OnceLock;
 use std::{io, mem, ptr};
 
@@ -19,6 +21,9 @@ const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGFPE, "SIGFPE"),
     (libc::SIGABRT, "SIGABRT"),
 ];
+
+/// Time after which a handler that hasn't finished is given up. It includes the time for [`FLUSH`].
+const HANDLER_SECONDS_MAX: c_uint = 6;
 
 /// The format of the line that [`log_fatal_signals`] writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +45,15 @@ struct Installed {
 
 /// Set before the handler is installed, so reading it in the handler is a single atomic load.
 static INSTALLED: OnceLock<Installed> = OnceLock::new();
+
+static FLUSH: OnceLock<fn()> = OnceLock::new();
+
+/// Makes the handlers of [`log_fatal_signals`] call `flush` first, so that their line follows the
+/// program's buffered lines. `flush` must neither lock nor allocate. Only the first call counts.
+#[doc(hidden)]
+pub fn flush_before_fatal_signal(flush: fn()) {
+    FLUSH.get_or_init(|| flush);
+}
 
 /// Makes SIGSEGV, SIGBUS, SIGILL, SIGFPE and SIGABRT write a line to standard error before they
 /// terminate the process. Only the first call has an effect.
@@ -92,6 +106,10 @@ fn current_handler(signal: c_int) -> io::Result<Option<Handler>> {
 }
 
 extern "C" fn handle(signal: c_int, info: *mut siginfo_t, context: *mut c_void) {
+    abort_later();
+    if let Some(flush) = FLUSH.get() {
+        flush();
+    }
     let index = SIGNALS.iter().position(|(known, _)| *known == signal);
     let installed = INSTALLED.get().zip(index);
     if let Some((installed, index)) = installed {
@@ -108,6 +126,18 @@ extern "C" fn handle(signal: c_int, info: *mut siginfo_t, context: *mut c_void) 
     // The signal is blocked until this handler returns, so a core dump shows the interrupted code.
     // SAFETY: `raise` is async-signal-safe and has no preconditions.
     unsafe { libc::raise(signal) };
+}
+
+fn abort_later() {
+    extern "C" fn abort(_: c_int) {
+        restore_default(libc::SIGABRT);
+        std::process::abort();
+    }
+    let handler = abort as extern "C" fn(c_int) as libc::sighandler_t;
+    // SAFETY: `signal` is async-signal-safe, and the handler has the type that it requires.
+    unsafe { libc::signal(libc::SIGALRM, handler) };
+    // SAFETY: `alarm` is async-signal-safe and has no preconditions.
+    unsafe { libc::alarm(HANDLER_SECONDS_MAX) };
 }
 
 fn restore_default(signal: c_int) {

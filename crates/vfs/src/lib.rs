@@ -135,6 +135,8 @@ pub use connection::{Connection, Kind};
 pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};
 pub use error::{Refusal, VfsError};
+#[doc(hidden)]
+pub use fatal::flush_before_fatal_signal;
 pub use fatal::{FatalLogFormat, log_fatal_signals};
 #[doc(hidden)]
 pub use file_lease::{has_known_writer, has_writer};

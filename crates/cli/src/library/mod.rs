@@ -121,7 +121,10 @@ pub(crate) fn run(arguments: &RunArguments) -> Exit {
     #[cfg(target_os = "linux")]
     if let Some(name) = &arguments.singleton {
         match preloaded.supervise(name) {
-            Ok(code) => process::exit(code),
+            Ok(code) => {
+                crate::logging::flush_before_exit();
+                process::exit(code)
+            }
             Err(error) => terminal::error(error),
         }
         return Exit::Failed;

@@ -80,7 +80,10 @@ pub(crate) fn run(arguments: &MountArguments) -> Exit {
     #[cfg(not(target_os = "linux"))]
     let code = Err("sqlrep mount requires Linux; use the library that `sqlrep library` prints");
     match code {
-        Ok(code) => std::process::exit(code),
+        Ok(code) => {
+            logging::flush_before_exit();
+            std::process::exit(code)
+        }
         Err(error) => {
             terminal::error(error);
             Exit::Failed

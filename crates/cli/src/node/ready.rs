@@ -34,7 +34,12 @@ pub(super) async fn report(
         "http": options.http_advertised,
         "raft": options.raft_advertised,
     });
-    descriptor.map_or(Ok(()), |to| write(to, &format!("{line}\n")))
+    let Some(descriptor) = descriptor else {
+        return Ok(());
+    };
+    // The write can block, and this thread also has to react to signals and failures.
+    let written = tokio::task::spawn_blocking(move || write(descriptor, &format!("{line}\n")));
+    written.await?
 }
 
 fn write(descriptor: u32, line: &str) -> io::Result<()> {

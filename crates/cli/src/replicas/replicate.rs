@@ -94,6 +94,7 @@ fn start_logging(arguments: &ReplicateArguments, settings: &LogSettings) -> Resu
     let output = LogOutput {
         stdout: settings.stdout,
         source: settings.source,
+        is_blocking: arguments.once,
     };
     let filter = arguments.log_level.as_ref().unwrap_or(&filter);
     logging::start_with(format, filter, output)

@@ -125,7 +125,6 @@ impl Singleton {
                 code = self.wait_for_group(&program, events) => return code,
             };
             self.phase.send_replace(Phase::Idle);
-            // A blocked log must not delay the stop.
             program.stop_group(Signal::TERM, loss.kill_at).await?;
             tracing::warn!("stopped the program, because {}", loss.why);
             // A killed program remains until its requests to FUSE have failed.
