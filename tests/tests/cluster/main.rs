@@ -76,6 +76,7 @@ mod settings;
 mod shell;
 mod single_node;
 mod snapshot;
+mod stalled_log;
 mod store_certificate;
 mod subcommands;
 mod succession;

@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::exits::{self, Watched};
 use crate::mode::mode;
-use crate::waiting::LIMIT;
+use crate::waiting::{LIMIT, until};
 use sqlrep_launcher::{NodeCommand, Process, Signal};
 use std::ffi::OsString;
 use std::ops::Deref;
@@ -98,9 +98,28 @@ impl NodeProcess {
         self.directory.with_extension("log")
     }
 
-    /// Returns everything that the node has written to standard error, across all restarts.
+    /// Returns everything that the node has logged, across all restarts.
     pub(crate) fn stderr(&self) -> String {
+        if self.is_logging() {
+            until("the node has written its log", || {
+                (!self.is_logging()).then_some(())
+            });
+        }
         std::fs::read_to_string(self.log_path()).unwrap()
+    }
+
+    /// Returns whether the node's logging thread is busy, in which case the log may lack a line
+    /// whose event the test has already seen.
+    fn is_logging(&self) -> bool {
+        if self.process.is_none() {
+            return false;
+        }
+        // The process and its threads can exit at any time.
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid()));
+        threads.into_iter().flatten().flatten().any(|thread| {
+            let status = std::fs::read_to_string(thread.path().join("stat"));
+            status.is_ok_and(|it| it.contains(" (log) R ") || it.contains(" (log) D "))
+        })
     }
 
     /// Returns how often the node has opened its data directory. Requires the log level `info`.
