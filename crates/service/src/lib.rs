@@ -26,6 +26,8 @@ mod deprecated;
 mod extensions;
 mod files;
 mod listener;
+#[doc(hidden)]
+pub mod logging;
 mod metrics;
 #[cfg(feature = "mock")]
 pub mod mock;

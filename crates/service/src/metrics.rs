@@ -152,6 +152,7 @@ const ADDED_METRICS: &[(&str, &str)] = &[
     ("http_certificate_expiry_seconds", "Time until the certificate of --http-cert expires; negative afterwards"),
     ("node_certificate_expiry_seconds", "Time until the certificate of --node-cert expires; negative afterwards"),
     ("slow_queries_total", "Requests that took at least --slow-query-time"),
+    ("logging_dropped_lines_total", "Lines of diagnostic output that were dropped, because standard error was blocked or failed"),
     ("backup_lost_databases_total", "Named databases whose backup files were missing from a listing of the destination"),
     ("databases", "Live databases, including the default one"),
     ("databases_deleted", "Deleted databases that the nodes still keep"),

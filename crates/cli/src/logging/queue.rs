@@ -64,6 +64,7 @@ impl Backlog {
 
     fn count_dropped(&mut self) {
         self.dropped += 1;
+        sqlrep_service::logging::count_dropped_line();
     }
 }
 

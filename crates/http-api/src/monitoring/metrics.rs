@@ -76,6 +76,8 @@ pub(crate) fn collect(router: &Router) -> Vec<Metric> {
         all.gauge("memory_bytes", number(bytes));
     }
     all.gauge("uptime_seconds", status.uptime.as_secs_f64());
+    let dropped_lines = sqlrep_service::logging::dropped_lines();
+    all.named("logging_dropped_lines_total", number(dropped_lines));
     all.named("queue_waiting_requests", number(queued[0]));
     all.named("queue_failures_total", number(queued[1]));
     for (name, value) in feed.metrics() {
