@@ -8,6 +8,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
     sqlrep_service::release::set_commit(env!("SOURCE_COMMIT"));
+    sqlrep_vfs::allow_seeding_sqlite();
     #[cfg(target_os = "linux")]
     sqlrep_cli::set_page_release(sqlrep_vfs::release_freed_pages);
     #[cfg(not(target_os = "linux"))]

@@ -50,8 +50,8 @@
 //! - The local time function. This crate's replacement applies only on a thread that is within
 //!   [`LocalTime::enter`]. All other code, including the application's own use of SQLite, gets the
 //!   host's local time.
-//! - SQLite's internal random generator. The `locale` module seeds it while a connection is being
-//!   opened.
+//! - SQLite's internal random generator. Only the `sqlrep` binary lets the `locale` module seed it,
+//!   while a connection is being opened.
 //! - The memory allocator. This crate's allocator counts only the allocations made while a
 //!   connection's [`Meter`] is active on the thread.
 //!
@@ -145,6 +145,8 @@ pub use file_lease::{has_known_writer, has_writer};
 pub use jemalloc::release_freed_pages;
 pub use loadable::Library;
 pub use local_time::{LocalTime, LocalTimeScope};
+#[doc(hidden)]
+pub use locale::allow_seeding_sqlite;
 pub use math::add_math_functions;
 pub use memory_pool::MemoryPool;
 pub use meter::{MemoryExceeded, Meter, read_value};

@@ -2,17 +2,22 @@
 //!
 //! FTS5 prefixes the function's result with a 16-byte marker, which it takes from SQLite's random
 //! generator when a connection is opened. The marker never reaches a full-text table, but a
-//! statement can store it elsewhere, and nodes would then diverge. The generator is therefore given
-//! a fixed seed while a replicated connection is opened.
+//! statement can store it elsewhere, and nodes would then diverge. The `sqlrep` binary therefore
+//! gives the generator a fixed seed while a replicated connection is opened.
 //!
 //! The generator is process-wide, so another thread may consume random numbers at the same time.
-//! The marker is then different, and the connection is opened again.
+//! The marker is then different, and the connection is opened again. That thread gets predictable
+//! numbers, so the generator is never seeded in an application that embeds a node. There, a stored
+//! marker is a divergence, which is detected and repaired like any other.
 
 use crate::{Connection, VfsError};
 use rusqlite::ffi;
 use std::ffi::c_int;
 use std::ptr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
+
+static MAY_SEED: AtomicBool = AtomicBool::new(false);
 
 /// Held while a connection is opened, so that another thread doesn't restore the default seeding.
 static OPENING: Mutex<()> = Mutex::new(());
@@ -27,10 +32,22 @@ const SEED: c_int = 1;
 /// Restores SQLite's default seeding.
 const UNSEEDED: c_int = 0;
 
-/// Calls `open` repeatedly until the connection has the expected marker.
+/// Lets replicated connections seed SQLite's generator. Only a program that has no other use for
+/// that generator may call this, because `random()` and `randomblob()` become predictable on its
+/// ordinary connections.
+#[doc(hidden)]
+pub fn allow_seeding_sqlite() {
+    MAY_SEED.store(true, Ordering::Relaxed);
+}
+
+/// Calls `open` repeatedly until the connection has the expected marker, or only once if seeding
+/// isn't allowed.
 pub(crate) fn open_with_stable_marker(
     open: impl Fn() -> Result<Connection, VfsError>,
 ) -> Result<Connection, VfsError> {
+    if !MAY_SEED.load(Ordering::Relaxed) {
+        return open();
+    }
     let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
     let (mut last, mut agreements) = (String::new(), 0);
     loop {
@@ -63,4 +80,38 @@ fn seed(seed: c_int) {
     let code =
         unsafe { ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_PRNG_SEED, seed, no_connection) };
     debug_assert_eq!(code, ffi::SQLITE_OK);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Kind;
+    use sqlrep_disk::SimulatedDisk;
+    use sqlrep_env::Env;
+    use sqlrep_store::{Options, Store};
+    use std::sync::Arc;
+
+    /// The marker can be stored in the database, so it must be the same on every node and in every
+    /// release.
+    #[test]
+    fn seeding_gives_replicated_connections_a_stable_marker() {
+        allow_seeding_sqlite();
+        let marker = || {
+            let store = Store::open(Options::new(Arc::new(SimulatedDisk::new(7)))).unwrap();
+            let kind = Kind::Writer {
+                normalize_version: true,
+            };
+            let writer = Connection::open(&store, &Env::inline(7), kind).unwrap();
+            read_marker(writer.sqlite()).unwrap()
+        };
+        let markers = std::thread::scope(|scope| {
+            let opener = scope.spawn(|| Vec::from_iter((0..200).map(|_| marker())));
+            // Each plain connection takes its own marker from the same generator.
+            while !opener.is_finished() {
+                rusqlite::Connection::open_in_memory().unwrap();
+            }
+            opener.join().unwrap()
+        });
+        assert_eq!(markers, ["E28B907C73993236593C393E2FA9CD37"; 200]);
+    }
 }

@@ -224,3 +224,14 @@ fn main_file(node: &NodeProcess) -> std::path::PathBuf {
 }
 
 test_in_both_modes!(all_nodes_end_with_identical_files,);
+
+/// Only the binary, and no embedded node, fixes the marker that `fts5_locale()` prepends.
+#[test]
+fn a_stored_locale_marker_is_the_same_in_every_process() {
+    let mut cluster = Cluster::with_flags(1, &["--mode=statement"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    node.execute_ok("CREATE TABLE t AS SELECT hex(fts5_locale('de', 'x')) AS marked");
+    let expected = json!([["E28B907C73993236593C393E2FA9CD3764650078"]]);
+    assert_eq!(node.rows("SELECT marked FROM t", "strong"), Ok(expected));
+}

@@ -138,26 +138,29 @@ fn math_functions_use_libm_unless_switched_to_the_host() {
     assert_eq!(one::<String>(&reader, sum), ours);
 }
 
-/// The marker can be stored in the database, so it must be the same on every node and in every
-/// release.
+/// FTS5 takes its marker from SQLite's process-wide generator, which the application uses too.
 #[test]
-fn fts5_locale_marker_is_stable_on_replicated_connections() {
-    let marked = || {
-        let writer = Fixture::new(4096).open(Kind::Writer {
-            normalize_version: true,
-        });
-        one::<String>(&writer, "SELECT hex(fts5_locale('de', 'x'))")
+fn replicated_connections_leave_the_generator_unseeded() {
+    let replicated = Kind::Writer {
+        normalize_version: true,
     };
-    let expected = "E28B907C73993236593C393E2FA9CD3764650078";
-    let markers = std::thread::scope(|scope| {
-        let opener = scope.spawn(|| Vec::from_iter((0..200).map(|_| marked())));
-        // Each plain connection takes its own marker from the same generator.
-        while !opener.is_finished() {
-            rusqlite::Connection::open_in_memory().unwrap();
-        }
-        opener.join().unwrap()
+    let fixtures = [Fixture::new(4096), Fixture::new(4096)];
+    let markers = fixtures.each_ref().map(|fixture| {
+        let writer = fixture.open(replicated.clone());
+        run(
+            &writer,
+            "CREATE VIRTUAL TABLE words USING fts5 (body, note UNINDEXED, locale = 1);
+             INSERT INTO words VALUES (fts5_locale('de', 'Haus'), fts5_locale('de', 'alt'));
+             UPDATE words SET body = fts5_locale('en', 'house')",
+        );
+        fixture.commit();
+        let found = "SELECT fts5_get_locale(words, 0) FROM words(fts5_locale('en', 'house'))";
+        assert_eq!(one::<String>(&fixture.reader(), found), "en");
+        one::<Vec<u8>>(&writer, "SELECT fts5_locale('de', 'x')")
     });
-    assert_eq!(markers, [expected; 200]);
+    assert_ne!(markers[0], markers[1]);
+    // No marker reaches a full-text table.
+    assert_eq!(fixtures[0].file(), fixtures[1].file());
 }
 
 #[test]
