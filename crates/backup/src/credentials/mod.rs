@@ -57,22 +57,21 @@ const METADATA_VARIABLES: [&str; 5] = [
     "AZURE_MSI_ENDPOINT",
 ];
 
-/// Returns a lookup in which an empty variable counts as unset.
+/// Returns a lookup in which values are trimmed, and an empty variable counts as unset.
 ///
 /// The process's own settings for metadata services apply unless `variables` has others. A caller
 /// that supplies its own variables, as tests do, thus can't enable a service by omission.
 pub(crate) fn cloud_variables(variables: Variables<'_>) -> impl Fn(&str) -> Option<String> {
     move |name| {
-        let is_set = |value: &String| !value.is_empty();
+        let trimmed = |value: String| Some(value.trim().to_owned()).filter(|it| !it.is_empty());
         let inherited = || {
             METADATA_VARIABLES
                 .contains(&name)
                 .then(|| std::env::var(name).ok())?
         };
         variables(name)
-            .filter(is_set)
-            .or_else(inherited)
-            .filter(is_set)
+            .and_then(trimmed)
+            .or_else(|| inherited().and_then(trimmed))
     }
 }
 

@@ -77,16 +77,27 @@ fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Provider, Bac
         (None, Some(key)) => Access::Key(Secret::new(key)),
         (None, None) => Access::Identity(AzureSource::find(variables)),
     };
+    let missing = || settings("missing setting account-name for a destination of type abs");
+    let account = account.ok_or_else(missing)?;
+    check_name("account-name", &account)?;
     Ok(Provider::Azure {
-        account: account.ok_or_else(|| {
-            settings("missing setting account-name for a destination of type abs")
-        })?,
+        account,
         access,
         endpoint: given
             .take("endpoint")
             .map(|server| endpoint(&server))
             .transpose()?,
     })
+}
+
+/// Rejects a name that can't be part of a host name or a header, so that no request could succeed.
+fn check_name(setting: &str, name: &str) -> Result<(), BackupError> {
+    if name.contains(|letter: char| letter.is_whitespace() || letter.is_control()) {
+        return Err(settings(format!(
+            "invalid {setting}: it contains white space or a control character"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the retry policy for one object store request. The backup writer has its own retry loop
@@ -131,6 +142,7 @@ impl Cloud {
             "abs" => azure(given, variables)?,
             _ => google(variables)?,
         };
+        check_name("bucket", &bucket)?;
         Ok(Self {
             path: given.take("path").unwrap_or_default(),
             provider,

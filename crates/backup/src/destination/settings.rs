@@ -37,6 +37,15 @@ const COMMON: [&str; 27] = [
     "sse-kms-key-id",
 ];
 
+/// Settings in which surrounding white space can have a meaning. In the last two, a space is a `+`
+/// that wasn't escaped in a URL.
+const VERBATIM: [&str; 4] = [
+    "path",
+    "password",
+    "sse-customer-key",
+    "sse-customer-key-md5",
+];
+
 /// Settings by name. The type doesn't implement `Debug`, because values may be secrets.
 #[derive(Clone, Default)]
 pub(crate) struct Settings {
@@ -81,11 +90,17 @@ impl Settings {
     }
 
     /// Consumes a setting and returns its value or its global default. An empty value counts as
-    /// unset.
+    /// unset. Most values are trimmed, because a secret often ends with a newline.
     pub(crate) fn take(&mut self, name: &str) -> Option<String> {
-        let own = self.own.remove(name).filter(|value| !value.is_empty());
-        own.or_else(|| self.common.get(name).cloned())
-            .filter(|value| !value.is_empty())
+        let own = self.own.remove(name);
+        let mut values =
+            own.iter()
+                .chain(self.common.get(name))
+                .map(|value| match VERBATIM.contains(&name) {
+                    true => value.as_str(),
+                    false => value.trim(),
+                });
+        values.find(|value| !value.is_empty()).map(str::to_owned)
     }
 
     pub(crate) fn require(&mut self, kind: &str, name: &str) -> Result<String, BackupError> {

@@ -1,5 +1,7 @@
 //! Tests that URLs and configuration files are parsed correctly and never leak a secret.
 
+mod whitespace;
+
 use super::*;
 use proptest::prelude::*;
 use std::time::Duration;

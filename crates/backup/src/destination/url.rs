@@ -161,6 +161,12 @@ fn s3_host(host: &str, port: Option<u16>, found: &mut Settings) {
 /// Validates an endpoint and adds a scheme if it has none. The default is HTTPS, except for the
 /// local host and private networks.
 pub(super) fn endpoint(text: &str) -> Result<String, BackupError> {
+    // The URL parser would skip a newline, but the HTTP client doesn't.
+    if text.contains(char::is_control) {
+        return Err(settings(
+            "invalid endpoint: it contains a control character",
+        ));
+    }
     let url = match text.split_once("://") {
         Some(("http" | "https", _)) => text.to_owned(),
         Some(_) => {
