@@ -31,6 +31,9 @@ pub(crate) trait Host {
     /// Returns whether a running statement appears to be `PRAGMA journal_mode`.
     fn is_setting_journal_mode(&self) -> bool;
 
+    /// Returns whether the caller runs within a checkpoint of all of the connection's databases.
+    fn is_checkpointing(&self) -> bool;
+
     /// Returns a hash of the text of the statements that are running.
     fn running_statements(&self) -> u64;
 

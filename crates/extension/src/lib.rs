@@ -38,6 +38,7 @@
 
 mod board;
 mod cache;
+mod checkpoint;
 mod client;
 mod commit;
 #[cfg(not(shared_library))]

@@ -98,6 +98,8 @@ impl Pragmas {
                 Action::RunWithEmptyValue
             }),
             ("locking_mode", _) => leave_exclusive_mode(host).map(|()| Action::Run),
+            // See `checkpoint`.
+            ("table_list", None) if host.is_checkpointing() => Ok(Action::Return(String::new())),
             ("page_size", Some(value)) => Ok(prepare_page_size(host, mount, value)),
             ("auto_vacuum", Some(mode @ ("1" | "2" | "full" | "incremental"))) => {
                 prepare_auto_vacuum(host, mount, mode).map(|()| Action::Run)

@@ -31,6 +31,7 @@ pub(super) struct Api {
     pub next_stmt: unsafe extern "C" fn(*mut Db, Pointer) -> Pointer,
     pub sql: unsafe extern "C" fn(Pointer) -> Text,
     pub stmt_busy: unsafe extern "C" fn(Pointer) -> c_int,
+    pub data_count: unsafe extern "C" fn(Pointer) -> c_int,
     pub db_name: Option<unsafe extern "C" fn(*mut Db, c_int) -> Text>,
     /// It is absent if SQLite was built without its deprecated functions.
     pub profile: Option<unsafe extern "C" fn(*mut Db, Option<ProfileCallback>, Pointer) -> Pointer>,
@@ -88,6 +89,7 @@ impl Api {
             next_stmt: function!(c"sqlite3_next_stmt", 152),
             sql: function!(c"sqlite3_sql", 153),
             stmt_busy: function!(c"sqlite3_stmt_busy", 184),
+            data_count: function!(c"sqlite3_data_count", 48),
             db_name: match version {
                 DB_NAME_VERSION.. => Some(function!(c"sqlite3_db_name", 264)),
                 _ => None,

@@ -9,6 +9,7 @@ use std::ptr;
 use super::api::Api;
 use super::types::{self, Db, File, IoMethods, Pointer, Text};
 use super::{file, transaction_end};
+use crate::checkpoint::is_checkpoint_of_all;
 use crate::host::{CommitOrder, Host};
 use sqlrep_file_format::header;
 use sqlrep_lexer::quote;
@@ -23,6 +24,13 @@ const TXN_WRITE: c_int = 2;
 pub(super) struct BusyHandler {
     function: Option<unsafe extern "C" fn(Pointer) -> c_int>,
     argument: Pointer,
+}
+
+struct Running<'a> {
+    /// The statement's text, which is empty if SQLite hasn't kept it.
+    sql: &'a CStr,
+    /// Whether the statement has returned a row, and waits for the application's next step.
+    has_row: bool,
 }
 
 pub(super) struct Connection {
@@ -56,19 +64,25 @@ impl Connection {
         unsafe { self.api.schemas(db) }
     }
 
-    /// Returns the text of each running statement, which is empty if SQLite hasn't kept it.
-    fn running(&self, db: *mut Db) -> impl Iterator<Item = &CStr> {
+    /// Returns the statements that have been started, and have neither finished nor been reset.
+    fn running(&self, db: *mut Db) -> impl Iterator<Item = Running<'_>> {
         // SAFETY: The connection is open, and the statement is null or belongs to it.
         let next = move |statement: &Pointer| Some(unsafe { (self.api.next_stmt)(db, *statement) });
         std::iter::successors(next(&ptr::null_mut()), next)
             .take_while(|statement| !statement.is_null())
             // SAFETY: The statement is valid.
             .filter(|statement| unsafe { (self.api.stmt_busy)(*statement) } != 0)
-            // SAFETY: As above.
-            .map(|statement| unsafe { (self.api.sql)(statement) })
-            .map(|sql| if sql.is_null() { c"".as_ptr() } else { sql })
-            // SAFETY: The text is a C string, which lasts while its statement runs.
-            .map(|sql| unsafe { CStr::from_ptr(sql) })
+            .map(|statement| {
+                // SAFETY: As above.
+                let sql = unsafe { (self.api.sql)(statement) };
+                let sql = if sql.is_null() { c"".as_ptr() } else { sql };
+                Running {
+                    // SAFETY: The text is a C string, which lasts while its statement runs.
+                    sql: unsafe { CStr::from_ptr(sql) },
+                    // SAFETY: The statement is valid.
+                    has_row: unsafe { (self.api.data_count)(statement) } != 0,
+                }
+            })
     }
 
     /// Returns whether the connection runs VACUUM, which attaches its output under a name of its
@@ -194,17 +208,22 @@ impl Host for Connection {
         };
         let mut running = self.running(db);
         // SQLite enters WAL mode only if no other statement is running.
-        let (Some(sql), None) = (running.next(), running.next()) else {
+        let (Some(only), None) = (running.next(), running.next()) else {
             return false;
         };
-        let sql = sql.to_string_lossy().to_ascii_lowercase();
+        let sql = only.sql.to_string_lossy().to_ascii_lowercase();
         sql.contains("pragma") && sql.contains("journal_mode")
+    }
+
+    fn is_checkpointing(&self) -> bool {
+        let mut running = self.db().into_iter().flat_map(|db| self.running(db));
+        running.any(|it| !it.has_row && is_checkpoint_of_all(&it.sql.to_string_lossy()))
     }
 
     fn running_statements(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        for sql in self.db().into_iter().flat_map(|db| self.running(db)) {
-            sql.hash(&mut hasher);
+        for statement in self.db().into_iter().flat_map(|db| self.running(db)) {
+            statement.sql.hash(&mut hasher);
         }
         hasher.finish()
     }

@@ -13,6 +13,7 @@ use super::file::Methods;
 use super::transaction_end::FCNTL_TRANSACTION_END;
 use super::types::{self, Text};
 use crate::error::{self, Error};
+use crate::host::Host;
 use crate::markers::OpenMarker;
 use crate::pragma::{Action, Pragmas};
 use crate::session::{Lock, Session};
@@ -161,6 +162,10 @@ impl Methods for Database {
     fn lock(&self, level: c_int) -> Result<(), c_int> {
         let host = &self.connection;
         if host.is_attached() {
+            // See `checkpoint`. After `SQLITE_BUSY`, SQLite would call the busy handler.
+            if host.is_checkpointing() {
+                return Err(types::LOCKED);
+            }
             let prepared = host.control(FCNTL_BEFORE_LOCK);
             prepared.unwrap_or_else(|| self.pragmas.before_lock(host))?;
         }

@@ -27,6 +27,7 @@ unsafe extern "C" {
     fn sqlite3_next_stmt(db: *mut Db, statement: Pointer) -> Pointer;
     fn sqlite3_sql(statement: Pointer) -> Text;
     fn sqlite3_stmt_busy(statement: Pointer) -> c_int;
+    fn sqlite3_data_count(statement: Pointer) -> c_int;
     fn sqlite3_db_name(db: *mut Db, index: c_int) -> Text;
     fn sqlite3_profile(db: *mut Db, callback: Option<ProfileCallback>, data: Pointer) -> Pointer;
 }
@@ -56,6 +57,7 @@ pub fn register() -> Result<(), Error> {
         next_stmt: sqlite3_next_stmt,
         sql: sqlite3_sql,
         stmt_busy: sqlite3_stmt_busy,
+        data_count: sqlite3_data_count,
         db_name: Some(sqlite3_db_name),
         profile: Some(sqlite3_profile),
     })

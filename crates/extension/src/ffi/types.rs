@@ -5,6 +5,7 @@ use std::ffi::{c_char, c_int, c_void};
 pub(super) const OK: c_int = 0;
 pub(super) const ERROR: c_int = 1;
 pub(super) const BUSY: c_int = 5;
+pub(super) const LOCKED: c_int = 6;
 pub(super) const READONLY: c_int = 8;
 pub(super) const NOTFOUND: c_int = 12;
 pub(super) const FULL: c_int = 13;

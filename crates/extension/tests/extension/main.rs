@@ -9,6 +9,7 @@
 mod application;
 mod attached;
 mod chains;
+mod checkpoints;
 mod faults;
 mod loading;
 mod migrations;
