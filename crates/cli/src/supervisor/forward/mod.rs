@@ -3,6 +3,7 @@
 //! A connection goes straight to the program, never through another supervisor. It belongs to one
 //! instance, because nothing shows whether the bytes that were already sent may be repeated.
 
+mod peer;
 mod relay;
 mod route;
 #[cfg(test)]
@@ -168,22 +169,18 @@ impl Shared {
         }
     }
 
-    async fn forward(&self, mut client: TcpStream, waiting: watch::Receiver<()>) -> io::Result<()> {
+    async fn forward(&self, client: TcpStream, waiting: watch::Receiver<()>) -> io::Result<()> {
         relay::prepare(&client)?;
         let (origin, mut cause) = (Client::of(&client)?, String::new());
         let reached = timeout(WAIT_MAX, self.reach(origin, &mut cause)).await;
-        let (active, mut program) = (reached.unwrap_or(Err(cause)))
+        let (active, program) = (reached.unwrap_or(Err(cause)))
             .inspect_err(|why| self.warn(&format!("failed to forward a connection: {why}")))
             .map_err(io::Error::other)?;
         drop(waiting);
-        // A lost or frozen machine closes nothing.
-        let replaced = async {
-            self.wait_for_other_than(Some(&active)).await;
-            sleep(LAST_BYTES).await;
-        };
+        let replaced = self.wait_for_other_than(Some(&active));
         tokio::select! {
-            result = relay::run(&mut client, &mut program) => result,
-            () = replaced => Err(io::Error::other("its instance has ended")),
+            result = relay::run(&client, &program, replaced) => result,
+            Err(error) = relay::limit_silence(&program, self.view.clone()) => Err(error),
         }
     }
 

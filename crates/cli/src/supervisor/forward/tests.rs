@@ -1,5 +1,7 @@
 //! The forwarder with real sockets, and with instances that the tests appoint.
 
+mod delivery;
+
 use super::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
@@ -12,7 +14,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(slots: usize) -> Self {
-        let listener = listen(Some("127.0.0.1"), 0).unwrap();
+        Self::on(listen(Some("127.0.0.1"), 0).unwrap(), slots)
+    }
+
+    fn on(listener: TcpListener, slots: usize) -> Self {
         let view = watch::Sender::default();
         Self {
             address: listener.local_addr().unwrap(),
