@@ -282,3 +282,48 @@ fn settings_that_could_have_no_effect_are_rejected() {
         assert!(done.err.contains(expected), "{line}: {done:?}");
     }
 }
+
+#[test]
+fn a_database_that_is_listed_twice_causes_a_warning() {
+    for (second, consequence) in [
+        ("path: data/app.db", "WAL"),
+        ("path: ./data/../data/app.db", "WAL"),
+        ("path: link.db", "WAL"),
+        ("path: volume/app.db", "WAL"),
+        ("dir: volume, pattern: '*.db'", "backed up only to first"),
+    ] {
+        let site = Site::new(format!(
+            "dbs: [{{path: data/app.db, replica: {{path: first}}}},
+                   {{{second}, replica: {{path: second}}}}]"
+        ));
+        site.insert("data/app.db");
+        site.insert("data/other.db");
+        std::os::unix::fs::symlink("data/app.db", site.path("link.db")).unwrap();
+        std::os::unix::fs::symlink("data", site.path("volume")).unwrap();
+        let log = site.succeed("replicate -once").err;
+        let warnings = log.lines().filter(|line| line.contains("more than once"));
+        let warnings = Vec::from_iter(warnings);
+        assert_eq!(warnings.len(), 1, "{second}: {log}");
+        assert!(warnings[0].contains(consequence), "{second}: {log}");
+    }
+}
+
+#[test]
+fn a_wal_beyond_its_limit_causes_one_warning() {
+    let site = Site::new(
+        "dbs: [{path: app.db, truncate-page-n: 10, replica: {path: backup, sync-interval: 5ms}}]",
+    );
+    site.insert("app.db");
+    let replicate = site.start("replicate");
+    site.until_backed_up("app.db");
+    let long_reader = site.reader("app.db");
+    long_reader.execute_batch("BEGIN").unwrap();
+    assert!(rows(&long_reader).is_some());
+    for _ in 0..3 {
+        (0..5).for_each(|_| site.insert("app.db"));
+        site.until_backed_up("app.db");
+    }
+    site.stop(replicate);
+    let log = fs::read_to_string(site.path("log")).unwrap();
+    assert_eq!(log.matches("beyond its limit").count(), 1, "{log}");
+}

@@ -25,6 +25,7 @@ mod retry;
 mod tuning;
 mod validation;
 mod wal;
+mod wal_growth;
 mod watcher;
 
 pub use control::{ReplicateControl, ReplicateStatus};

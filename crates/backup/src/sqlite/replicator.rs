@@ -9,6 +9,7 @@ use super::checksum::{Verified, set_writer};
 use super::pages::{Changes, FirstPage};
 use super::retry::Backoff;
 use super::validation::Validator;
+use super::wal_growth::WalGrowth;
 use super::watcher::ChangeWatcher;
 use super::{Run, wait_for_shutdown};
 use crate::compactor::{Compactor, compact_or_warn, compact_overdue, is_snapshot_overdue};
@@ -155,6 +156,7 @@ impl<'a> Replicator<'a> {
             (None, Some(last)) => self.capture.resume(last).await?,
             (None, None) => {}
         }
+        let mut growth = WalGrowth::new(self.capture.log_bytes()?);
         self.writer_id = self.run.admit(self.writer.last(), !self.capture.is_new())?;
         let (mut poll_interval, mut is_due) = (POLL_MIN, true);
         loop {
@@ -168,6 +170,7 @@ impl<'a> Replicator<'a> {
                 }
                 self.restart_wal().await?;
             }
+            self.check_wal_size(&mut growth)?;
             let (newest, now_ms) = (self.writer.newest(), self.now_ms());
             let damage = self.compactor.poll_damage(newest, now_ms);
             if let Some(damage) = damage.or_else(|| self.validator.poll_damage()) {
@@ -425,9 +428,7 @@ impl<'a> Replicator<'a> {
             return Err(Interrupt::Reopen("an abandoned upload may still be stored"));
         }
         // A WAL file doesn't shrink when it restarts, so only further growth counts.
-        let limit = self.capture.wal_bytes_max();
-        let limit = limit.unwrap_or(self.run.settings.log_bytes_max);
-        let log_bytes_max = self.capture.log_bytes()?.max(limit);
+        let log_bytes_max = self.capture.log_bytes()?.max(self.wal_bytes_max());
         let mut backoff = Backoff::new(self.run);
         loop {
             let put = match self.confirm_sole_writer(file).await {
@@ -473,6 +474,26 @@ impl<'a> Replicator<'a> {
             });
         }
         self.confirmed = tenure;
+        Ok(())
+    }
+
+    fn wal_bytes_max(&self) -> u64 {
+        let configured = self.capture.wal_bytes_max();
+        configured.unwrap_or(self.run.settings.log_bytes_max)
+    }
+
+    fn check_wal_size(&self, growth: &mut WalGrowth) -> Result<(), BackupError> {
+        let bytes = self.capture.log_bytes()?;
+        let limit = self.wal_bytes_max();
+        if growth.observe(bytes, limit, self.run.env.clock.now()) {
+            tracing::warn!(
+                path = %self.run.path.display(),
+                bytes,
+                limit,
+                "the WAL has grown beyond its limit; look for a long or large transaction, a \
+                 second replication of this database, or a slow destination"
+            );
+        }
         Ok(())
     }
 

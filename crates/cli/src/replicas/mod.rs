@@ -6,6 +6,7 @@
 mod arguments;
 mod databases;
 mod discovery;
+mod duplicates;
 mod follow;
 mod followed;
 mod further;

@@ -2,8 +2,8 @@
 //! as databases appear in and disappear from watched directories.
 
 use super::arguments::ReplicateArguments;
-use super::discovery;
 use super::health::{DatabaseHealth, Health};
+use super::{discovery, duplicates};
 use sqlrep_backup::{
     BackupError, ConfigEntry, Database, ReplicateControl, ReplicateOptions, Store, replicate_with,
 };
@@ -76,8 +76,10 @@ impl<'a> Replications<'a> {
             health: watch::Sender::default(),
             error: None,
         };
+        let found = discovery::find_all(entries)?;
+        duplicates::warn(entries, found.iter().flat_map(|(_, databases)| databases))?;
         let mut opened = Vec::new();
-        for (entry, databases) in discovery::find_all(entries)? {
+        for (entry, databases) in found {
             if let Some(rules) = entry.directory.as_ref().filter(|_| databases.is_empty()) {
                 let (path, pattern) = (entry.database.path.display(), rules.pattern());
                 if !rules.watch {
