@@ -4,9 +4,10 @@
 //! The tables are encoded in chunks from a cheap clone, so that neither a checkpoint nor a snapshot
 //! holds the whole encoding in memory.
 
+use super::records::Position;
 use super::{Keys, Record, Table};
+use crate::LogIndex;
 use crate::codec::{self, CodecError, FORMAT};
-use crate::{EntryId, LogIndex};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -20,20 +21,12 @@ struct Header {
     records: [u64; 2],
 }
 
-#[derive(Serialize, Deserialize)]
-struct Row {
-    name: Bytes,
-    digest: u64,
-    at: EntryId,
-    reply: Option<Bytes>,
-}
-
 struct Chunks {
     keys: Keys,
     /// Whether the header has been emitted.
     begun: bool,
-    /// The position of the next chunk: the table, and the sequence number within that table.
-    next: (usize, u64),
+    /// The position of the next record in each table.
+    next: [Position; 2],
 }
 
 impl Keys {
@@ -51,7 +44,7 @@ impl Keys {
         Chunks {
             keys: self.clone(),
             begun: false,
-            next: (0, 0),
+            next: self.tables().map(|table| table.records().start()),
         }
     }
 
@@ -74,17 +67,12 @@ impl Keys {
 
 /// Decodes one record, adds it to `table`, and returns its encoded length.
 fn read_row(table: &mut Table, bytes: &[u8]) -> Result<usize, CodecError> {
-    let (row, read) = codec::read::<Row>(bytes)?;
-    if table.get(&row.name).is_some() {
+    let (record, read) = codec::read::<Record>(bytes)?;
+    if table.get(&record.name).is_some() {
         let what = "an idempotency key is recorded twice";
         return Err(CodecError::Meaning(what.to_owned()));
     }
-    let record = Record {
-        digest: row.digest,
-        at: row.at,
-        reply: row.reply,
-    };
-    table.insert(row.name, record);
+    table.insert(&record);
     Ok(read)
 }
 
@@ -92,31 +80,24 @@ impl Iterator for Chunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let mut chunk = Vec::with_capacity(CHUNK_BYTES + (2 << 10));
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + (6 << 10));
         let tables = self.keys.tables();
         if !std::mem::replace(&mut self.begun, true) {
             chunk.push(FORMAT);
             let header = Header {
                 horizons: tables.map(Table::horizon),
-                records: tables.map(|table| table.len() as u64),
+                records: tables.map(Table::len),
             };
             codec::append(&mut chunk, &header);
         }
-        while chunk.len() < CHUNK_BYTES
-            && let Some(table) = tables.get(self.next.0)
-        {
-            match table.oldest_from(self.next.1) {
-                None => self.next = (self.next.0 + 1, 0),
-                Some((next_age, name, record)) => {
-                    self.next.1 = next_age;
-                    let row = Row {
-                        name: name.clone(),
-                        digest: record.digest,
-                        at: record.at,
-                        reply: record.reply.clone(),
-                    };
-                    codec::append(&mut chunk, &row);
+        for (table, next) in tables.into_iter().zip(&mut self.next) {
+            while chunk.len() < CHUNK_BYTES {
+                let encoded = table.records().rest_of_block(*next);
+                if encoded.is_empty() {
+                    break;
                 }
+                chunk.extend_from_slice(encoded);
+                *next += encoded.len() as u64;
             }
         }
         (!chunk.is_empty()).then(|| chunk.into())

@@ -26,8 +26,12 @@
 
 mod encoded;
 mod forecast;
+mod index;
+#[cfg(test)]
+mod memory_tests;
 mod name;
 mod plan;
+mod records;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -35,7 +39,8 @@ mod tests;
 pub(crate) use forecast::Forecast;
 pub(crate) use name::{Key, KeyKind};
 pub(crate) use plan::{KeyOutcome, Plan};
-use table::{Record, Table};
+use records::Record;
+use table::Table;
 
 pub use name::{IdempotencyKey, InvalidKey};
 
@@ -124,7 +129,7 @@ impl Keys {
     /// the key was used for.
     pub(crate) fn find(&self, key: &Key) -> Option<(EntryId, Option<Bytes>)> {
         let record = self.table(key.kind).get(&key.name)?;
-        Some((record.at, record.reply.clone()))
+        Some((record.at, record.reply))
     }
 
     /// Returns the tables in the form that a state machine stores.
@@ -142,9 +147,12 @@ impl Keys {
             KeyKind::Client => &mut self.clients,
             KeyKind::Gateway => &mut self.gateways,
         };
-        let reply = reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX);
-        let digest = key.digest;
-        table.insert(key.name.clone(), Record { digest, at, reply });
+        table.insert(&Record {
+            name: key.name.clone(),
+            digest: key.digest,
+            at,
+            reply: reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX),
+        });
     }
 
     /// Evicts the records that have expired as of the entry `now`.

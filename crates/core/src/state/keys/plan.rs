@@ -99,9 +99,9 @@ impl Plan {
 
     /// Returns the outcome for each request, given the tables after this entry.
     pub(crate) fn outcomes(self, keys: &Keys, items: &[Item]) -> Vec<KeyOutcome> {
-        let replayed = |record: &Record| KeyOutcome::Replayed {
+        let replayed = |record: Record| KeyOutcome::Replayed {
             at: record.at,
-            reply: record.reply.clone(),
+            reply: record.reply,
         };
         let same = |position: usize| {
             let key = items[position]
@@ -113,7 +113,7 @@ impl Plan {
         };
         let outcome = |decision| match decision {
             Decision::Execute => KeyOutcome::Executed,
-            Decision::Known(record) => replayed(&record),
+            Decision::Known(record) => replayed(record),
             Decision::SameAs(position) => same(position),
             Decision::Refuse(error) => KeyOutcome::Refused(error),
         };
@@ -172,7 +172,7 @@ fn look_up(keys: &Keys, limits: KeyLimits, key: &Key) -> Decision {
     };
     match table.get(&key.name) {
         Some(record) if record.digest != key.digest => refused(WriteError::KeyReused),
-        Some(record) => Decision::Known(record.clone()),
+        Some(record) => Decision::Known(record),
         None if key.known < table.horizon() => refused(WriteError::KeyExpired),
         None if table.is_full(limits) => refused(WriteError::Overloaded),
         None => Decision::Execute,

@@ -1,42 +1,32 @@
-//! One table of idempotency keys, indexed by name and by execution order.
+//! One table of idempotency keys: its records in execution order, and an index by name.
 //!
-//! Both maps are persistent data structures: a clone shares all nodes, and an update copies only
-//! the nodes on its path. They are trees rather than hash maps, so that iteration order is
-//! deterministic.
+//! Both are persistent data structures, so a clone is cheap, and later changes don't affect it.
 
+use super::index::Index;
+use super::records::{Record, Records};
 use super::{FULL_FACTOR, KeyLimits};
-use crate::{EntryId, LogIndex};
+use crate::LogIndex;
 use bytes::Bytes;
-use rpds::RedBlackTreeMapSync;
 
-/// Approximate overhead of a record in bytes, excluding its name and reply.
+/// The size that a record counts for, excluding its name and reply. It determines when keys are
+/// evicted, so it must not change, whatever a record takes in memory.
 const RECORD_BYTES: u64 = 64;
-
-/// The record of an executed request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub digest: u64,
-    /// The entry that executed the request.
-    pub at: EntryId,
-    /// The stored reply, or `None` if it was too long or contained rows.
-    pub reply: Option<Bytes>,
-}
 
 /// A table of keys and their outcomes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
     /// Keys with an index below this may have been evicted.
     horizon: LogIndex,
-    by_name: RedBlackTreeMapSync<Bytes, Record>,
-    /// Key names, oldest first, by a sequence number that is local to this process.
-    by_age: RedBlackTreeMapSync<u64, Bytes>,
-    next: u64,
+    records: Records,
+    index: Index,
+    len: u64,
+    /// The sum of the records' costs.
     bytes: u64,
 }
 
-fn cost(name: &Bytes, record: &Record) -> u64 {
+fn cost(record: &Record) -> u64 {
     let reply = record.reply.as_ref().map_or(0, Bytes::len);
-    RECORD_BYTES + name.len() as u64 + reply as u64
+    RECORD_BYTES + record.name.len() as u64 + reply as u64
 }
 
 impl Table {
@@ -52,12 +42,18 @@ impl Table {
         self.horizon
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.by_name.size()
+    pub(crate) fn len(&self) -> u64 {
+        self.len
     }
 
-    pub(crate) fn get(&self, name: &Bytes) -> Option<&Record> {
-        self.by_name.get(name)
+    pub(super) fn records(&self) -> &Records {
+        &self.records
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Option<Record> {
+        let positions = self.index.candidates(name);
+        let mut records = positions.map(|position| self.records.get(position));
+        records.find(|record| record.name == name)
     }
 
     /// Adds a record.
@@ -65,13 +61,13 @@ impl Table {
     /// # Panics
     ///
     /// Panics if the name is already recorded, which would mean that a request was executed twice.
-    pub(crate) fn insert(&mut self, name: Bytes, record: Record) {
-        self.bytes += cost(&name, &record);
-        self.by_age.insert_mut(self.next, name.clone());
-        self.next += 1;
-        self.by_name.insert_mut(name, record);
-        let (names, ages) = (self.by_name.size(), self.by_age.size());
-        assert_eq!(names, ages, "a key must only be recorded once");
+    pub(crate) fn insert(&mut self, record: &Record) {
+        let is_new = self.get(&record.name).is_none();
+        assert!(is_new, "a key must only be recorded once");
+        let position = self.records.push(record);
+        self.index.insert(&record.name, position);
+        self.len += 1;
+        self.bytes += cost(record);
     }
 
     /// Returns whether the table rejects new keys, because the minimum retention has forced it to
@@ -83,47 +79,29 @@ impl Table {
     /// Evicts the oldest records while the table exceeds its size limit, except for records from
     /// the last `retention_entries` entries.
     pub(crate) fn expire(&mut self, now: LogIndex, limits: KeyLimits) {
-        while self.bytes > limits.table_bytes
-            && let Some((age, name)) = self.oldest()
-        {
-            let record = self
-                .by_name
-                .get(&name)
-                .expect("both maps contain the same keys");
-            let at = record.at.index;
-            if at.0.saturating_add(limits.retention_entries) > now.0 {
+        let is_old = |at: LogIndex| at.0.saturating_add(limits.retention_entries) <= now.0;
+        self.evict(limits.table_bytes, is_old);
+    }
+
+    /// Evicts the oldest record while the table exceeds `keep_bytes` and the record's entry
+    /// `is_old`.
+    pub(super) fn evict(&mut self, keep_bytes: u64, is_old: impl Fn(LogIndex) -> bool) {
+        while self.bytes > keep_bytes {
+            let position = self.records.start();
+            let Some(record) = self.records.pop_if(|record| is_old(record.at.index)) else {
                 return;
-            }
-            self.bytes -= cost(&name, record);
-            self.by_age.remove_mut(&age);
-            self.by_name.remove_mut(&name);
-            self.horizon = self.horizon.max(LogIndex(at.0 + 1));
+            };
+            self.index.remove(&record.name, position);
+            self.len -= 1;
+            self.bytes -= cost(&record);
+            self.horizon = self.horizon.max(record.at.index.next());
         }
-    }
-
-    fn oldest(&self) -> Option<(u64, Bytes)> {
-        let (age, name) = self.by_age.first()?;
-        Some((*age, name.clone()))
-    }
-
-    /// Returns the oldest record whose sequence number is at least `from`, with the sequence number
-    /// that follows it.
-    pub(crate) fn oldest_from(&self, from: u64) -> Option<(u64, &Bytes, &Record)> {
-        let (age, name) = self.by_age.range(from..).next()?;
-        let record = self
-            .by_name
-            .get(name)
-            .expect("both maps contain the same keys");
-        Some((age + 1, name, record))
     }
 }
 
 impl PartialEq for Table {
     fn eq(&self, other: &Self) -> bool {
-        let alike = |(one, two): (&Bytes, &Bytes)| one == two;
-        self.horizon == other.horizon
-            && self.by_name == other.by_name
-            && self.by_age.values().zip(other.by_age.values()).all(alike)
+        self.horizon == other.horizon && self.records.bytes().eq(other.records.bytes())
     }
 }
 

@@ -300,3 +300,43 @@ fn clone_is_not_affected_by_later_changes() {
     assert_ne!(keys, before);
     assert_eq!(bytes(&before), encoded);
 }
+
+/// Checks the encoding specified in `docs/internals/formats.md`.
+#[test]
+fn encoding_is_stable() {
+    let mut keys = Keys::default();
+    let client = item(request(7)).key.unwrap();
+    keys.record(&client, id(9), Some("ok".into()));
+    let gateway = Key {
+        kind: KeyKind::Gateway,
+        digest: 5,
+        ..client
+    };
+    keys.record(&gateway, id(10), None);
+    let expected = b"\x01\x00\x00\x01\x01\x05key 7\x00\x01\x09\x01\x02ok\x05key 7\x05\x01\x0a\x00";
+    assert_eq!(bytes(&keys), expected);
+}
+
+#[test]
+fn large_table_keeps_its_newest_keys_through_encoding() {
+    let limits = KeyLimits {
+        retention_entries: 0,
+        table_bytes: 300_000,
+    };
+    let key = |number| item(request(number)).key.unwrap();
+    let mut keys = Keys::default();
+    for number in 0..6000 {
+        keys.record(&key(number), id(number), reply(0, number));
+        keys.expire(LogIndex(number), limits);
+    }
+    assert!(keys.chunks().count() > 2);
+    let decoded = Keys::decode(&bytes(&keys)).unwrap().0;
+    assert_eq!(decoded, keys);
+    let horizon = keys.clients.horizon().0;
+    assert!((3000..4000).contains(&horizon), "{horizon}");
+    for number in 0..6000 {
+        let expected = (number >= horizon).then(|| (id(number), reply(0, number)));
+        assert_eq!(keys.find(&key(number)), expected);
+        assert_eq!(decoded.find(&key(number)), expected);
+    }
+}
