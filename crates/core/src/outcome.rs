@@ -1,11 +1,13 @@
 //! Write errors, read errors, and read consistency options.
 
+mod wire;
+
 use crate::{ClusterId, EntryId, LogIndex, NodeId, Retry};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// An error from a write. It is serializable because it is sent between nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
     /// Not proposed: this node is not the leader.
@@ -88,6 +90,12 @@ pub enum WriteError {
     #[doc(hidden)]
     #[error("not executed: the database was renamed or deleted")]
     Unbound,
+    /// Not executed: there is no room for another idempotency key until older keys expire.
+    #[error(
+        "not executed: the table of idempotency keys is full; retry later, and make sure that the \
+         cluster setting key_expiry_by_age is on, so that keys older than five minutes expire"
+    )]
+    KeyTableFull,
 }
 
 impl WriteError {
@@ -111,6 +119,7 @@ impl WriteError {
             | Self::Conflict
             | Self::Stopped
             | Self::Unbound
+            | Self::KeyTableFull
             | Self::Failed { .. } => Retry::Safe,
             Self::KeyExpired | Self::Unknown { .. } => Retry::Ambiguous,
             Self::TooLarge { .. }

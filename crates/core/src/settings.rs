@@ -105,6 +105,10 @@ pub struct Settings {
     /// voter whose transport announces a higher value.
     #[doc(hidden)]
     pub leader_priority: i32,
+    /// Age in milliseconds from which this node, as the leader, may expire an idempotency key to
+    /// make room. Only tests change it.
+    #[doc(hidden)]
+    pub key_age_ms: u64,
 }
 
 impl Default for Settings {
@@ -141,6 +145,7 @@ impl Default for Settings {
             drain_ms: 2_000,
             transfer_ms: 2_000,
             leader_priority: 0,
+            key_age_ms: 300_000,
         }
     }
 }

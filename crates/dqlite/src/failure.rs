@@ -128,6 +128,7 @@ fn write_error_code(error: &WriteError) -> u64 {
         (WriteError::TooLarge { .. }, _) => code::TOO_BIG,
         (WriteError::DiskFull, _) => code::FULL,
         (WriteError::Overloaded | WriteError::Expired { .. }, _) => code::BUSY,
+        (WriteError::KeyTableFull, _) => code::BUSY,
         (WriteError::Failed { .. }, _) => code::IO,
         (_, Retry::Safe) => code::NOT_LEADER,
         (_, Retry::Ambiguous) => code::LEADERSHIP_LOST,

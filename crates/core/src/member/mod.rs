@@ -176,6 +176,7 @@ impl<M: StateMachine> Member<M> {
             tasks.spawn(writes.clone().run_cuts());
         }
         tasks.spawn(writes.clone().run_load_watchdog());
+        tasks.spawn(writes.clone().run_key_expiry(service.clone()));
         let integrity = Integrity::start(raft, &peers, &writes, &tasks);
         let membership = Membership::start(
             raft,

@@ -113,6 +113,12 @@ pub struct Status {
     /// Whether this node's log lacks entries that the node has acknowledged.
     #[doc(hidden)]
     pub is_outdated: bool,
+    /// Size of the clients' idempotency keys, as their limits count it.
+    #[doc(hidden)]
+    pub key_bytes: u64,
+    /// The value of `key_bytes` from which new keys are rejected.
+    #[doc(hidden)]
+    pub key_bytes_max: u64,
     /// The reason why Raft has stopped, if it has. The process must then exit.
     pub failed: Option<String>,
     /// Counters since the member started.
@@ -129,6 +135,7 @@ impl<M: StateMachine> Member<M> {
         let committed = raft.committed();
         let applied = *state.applied.borrow();
         let trust = state.trust.borrow().clone();
+        let key_bytes = state.keys.borrow().client_bytes();
         let writers = self.inner.writes.writers.all();
         Status {
             node: state.node,
@@ -160,6 +167,8 @@ impl<M: StateMachine> Member<M> {
             in_doubt: trust.suspicion().map(|suspicion| suspicion.why.clone()),
             is_full: state.log.is_full(),
             is_outdated: raft.shared.is_outdated.load(Ordering::Relaxed),
+            key_bytes,
+            key_bytes_max: state.key_limits.full_bytes(),
             failed: raft.failure(),
             counts: self.counts(),
         }

@@ -105,6 +105,13 @@ pub trait PeerService: Send + Sync {
         Some(agreed)
     }
 
+    /// Returns whether the cluster `settings` let the leader expire idempotency keys by age. They
+    /// may do so only if all members can apply such an entry.
+    #[doc(hidden)]
+    fn expires_keys_by_age(&self, _settings: &[u8]) -> bool {
+        false
+    }
+
     /// Returns the node that should lead if priorities don't decide, and a number that identifies
     /// the reason. Every member calls it once a second, with the total number of requests and
     /// commits that it has taken as the leader.

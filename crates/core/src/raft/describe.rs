@@ -128,6 +128,7 @@ pub(crate) fn entry(entry: &Entry) -> String {
                 }
                 Content::Catalog { .. } => "catalog change".to_owned(),
                 Content::Cut => "cut".to_owned(),
+                Content::ExpireKeys(expiry) => format!("expiry of keys before {}", expiry.before),
             },
             Err(error) => error.to_string(),
         },

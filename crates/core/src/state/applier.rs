@@ -362,6 +362,9 @@ impl<M: StateMachine> Applier<M> {
                         (prepared.keys, prepared.catalog) = (Some(keys), Some(catalog));
                     }
                     Content::Cut => self.cut(entry.id)?,
+                    Content::ExpireKeys(expiry) => {
+                        prepared.keys = Some(self.keys.after_expiry(expiry));
+                    }
                     Content::Requests { items } | Content::DatabaseRequests { items, .. } => {
                         let (origin, sequence) = (envelope.origin, envelope.sequence);
                         let mut settled = CommandOutcome::Refused;

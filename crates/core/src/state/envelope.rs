@@ -10,6 +10,7 @@
 //! `keys`).
 
 use crate::codec::{self, CodecError};
+use crate::state::keys::Expiry;
 use crate::state::{Key, Members};
 use crate::{CatalogChange, ClusterId, DatabaseId, EntryId, NodeId, Payload};
 use bytes::Bytes;
@@ -79,6 +80,8 @@ pub(crate) enum Content {
     },
     /// Leaves every database in a state that can be checkpointed (see `tenants`). No body.
     Cut,
+    /// Evicts old idempotency keys from a table that is nearly full. No body.
+    ExpireKeys(Expiry),
 }
 
 impl Content {
@@ -261,6 +264,11 @@ mod tests {
         let loaded = seal(Content::load(id, load, part, exclusive));
         assert_eq!(loaded[4..], *b"\x08\x03\x07\x08\x01body");
         assert_eq!(seal(Content::Cut)[4..], *b"\x0abody");
+        let expiry = Content::ExpireKeys(Expiry {
+            before: LogIndex(6),
+            keep_bytes: 7,
+        });
+        assert_eq!(seal(expiry)[4..], *b"\x0b\x06\x07body");
         let (since, name) = (LogIndex(6), "n".to_owned());
         let database = crate::Binding { id, since };
         let create = CatalogChange::Create {

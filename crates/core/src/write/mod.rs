@@ -8,6 +8,7 @@
 //! | `queue`, `requests`, `proposer`, `batcher` | queueing and group commit |
 //! | `writers` | the queue and the proposer of each database |
 //! | `catalog` | changes of the catalog, and cuts |
+//! | `key_expiry` | making room in a full table of idempotency keys |
 //! | `load` | replacing the cluster's whole state |
 //! | `reserve` | transactions with exclusive use of the writer |
 
@@ -16,6 +17,7 @@ mod batcher;
 mod catalog;
 mod copies;
 mod counters;
+mod key_expiry;
 mod load;
 mod ordered;
 mod pending;

@@ -5,11 +5,15 @@ use sqlrep_core::EntryId;
 
 const BOTH: [Style; 2] = [Style::Statement, Style::Page];
 
-async fn keyed(node: &Node, key: &str, line: &str) -> Result<Written<String>, WriteError> {
+pub(crate) async fn keyed(
+    node: &Node,
+    key: &str,
+    line: &str,
+) -> Result<Written<String>, WriteError> {
     known(node, key, None, line).await
 }
 
-async fn known(
+pub(crate) async fn known(
     node: &Node,
     key: &str,
     index: Option<u64>,

@@ -14,6 +14,7 @@ mod genesis;
 mod host_names;
 mod idle;
 mod incremental_snapshots;
+mod key_expiry;
 mod keys;
 mod lab;
 mod lanes;
@@ -99,6 +100,10 @@ impl PeerService for EchoService {
             tokio::time::sleep(10 * SECOND).await;
         }
         format!("{from} calls {}: {request}", self.0).into()
+    }
+
+    fn expires_keys_by_age(&self, settings: &[u8]) -> bool {
+        settings != key_expiry::OFF
     }
 }
 

@@ -242,7 +242,7 @@ impl ApiError {
 
 fn write_error_status(error: &WriteError) -> StatusCode {
     match (error, error.retry()) {
-        (WriteError::Overloaded, _) => StatusCode::TOO_MANY_REQUESTS,
+        (WriteError::Overloaded | WriteError::KeyTableFull, _) => StatusCode::TOO_MANY_REQUESTS,
         (WriteError::TooLarge { .. }, _) => StatusCode::PAYLOAD_TOO_LARGE,
         (WriteError::Conflict, _) => StatusCode::CONFLICT,
         (WriteError::KeyReused, _) => StatusCode::UNPROCESSABLE_ENTITY,

@@ -13,6 +13,7 @@ fn write_errors() -> Vec<(WriteError, u16)> {
         (WriteError::NotLeader { leader: None }, 503),
         (WriteError::NotDone, 503),
         (WriteError::Overloaded, 429),
+        (WriteError::KeyTableFull, 429),
         (
             WriteError::Expired {
                 waited: Duration::from_secs(1),

@@ -3,7 +3,7 @@
 //! The lengths of those replies decide when keys expire. A request is certain to be executed if it
 //! would be even after the longest replies, and if no request has had its key.
 
-use super::{Key, KeyLimits, Keys, Plan, REPLY_BYTES_MAX};
+use super::{Expiry, Key, KeyLimits, Keys, Plan, REPLY_BYTES_MAX};
 use crate::EntryId;
 use crate::state::Item;
 use bytes::Bytes;
@@ -51,6 +51,12 @@ impl Forecast {
         is_certain
     }
 
+    /// Adds the next entry, which is an expiry. It may evict all keys that it permits, or none, so
+    /// the horizon rises but no space is freed.
+    pub(crate) fn admit_expiry(&mut self, expiry: Expiry) {
+        self.earliest_expiry.clients.raise_horizon(expiry.before);
+    }
+
     /// Returns whether `key` may have been recorded.
     pub(crate) fn may_have(&self, key: &Key) -> bool {
         self.no_expiry.find(key).is_some()
@@ -71,10 +77,20 @@ mod tests {
             entries in prop::collection::vec((0..60u8, 0..12u64, prop::option::weighted(0.9, 0..1100usize)), 0..60),
             start in 0..30usize,
             retention_entries in 0..20u64,
+            // The age and the size of the expiry that precedes an entry, if one does.
+            expiries in prop::collection::vec(prop::option::weighted(0.2, (0..12u64, 0..9000u64)), 60),
         ) {
             let limits = KeyLimits { retention_entries, table_bytes: 4000 };
-            let (mut keys, mut forecast) = (Keys::default(), None);
-            for (index, (name, age, length)) in (20..).zip(entries) {
+            let mut keys = Keys::default();
+            let mut forecast: Option<Forecast> = None;
+            for ((index, (name, age, length)), expiry) in (20..).zip(entries).zip(expiries) {
+                if let Some((age, keep_bytes)) = expiry {
+                    let expiry = Expiry { before: LogIndex(index - age), keep_bytes };
+                    keys = keys.after_expiry(expiry);
+                    if let Some(forecast) = &mut forecast {
+                        forecast.admit_expiry(expiry);
+                    }
+                }
                 let at = EntryId { term: Term(1), index: LogIndex(index) };
                 let (kind, known) = (KeyKind::Client, LogIndex(index - 1 - age));
                 let key = Key { kind, name: vec![name].into(), digest: 0, known, reply: None };

@@ -174,7 +174,7 @@ fn look_up(keys: &Keys, limits: KeyLimits, key: &Key) -> Decision {
         Some(record) if record.digest != key.digest => refused(WriteError::KeyReused),
         Some(record) => Decision::Known(record),
         None if key.known < table.horizon() => refused(WriteError::KeyExpired),
-        None if table.is_full(limits) => refused(WriteError::Overloaded),
+        None if table.is_full(limits) => refused(WriteError::KeyTableFull),
         None => Decision::Execute,
     }
 }

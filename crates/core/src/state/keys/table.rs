@@ -2,9 +2,9 @@
 //!
 //! Both are persistent data structures, so a clone is cheap, and later changes don't affect it.
 
+use super::KeyLimits;
 use super::index::Index;
 use super::records::{Record, Records};
-use super::{FULL_FACTOR, KeyLimits};
 use crate::LogIndex;
 use bytes::Bytes;
 
@@ -46,6 +46,20 @@ impl Table {
         self.len
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the index of the entry that recorded the oldest key.
+    pub(super) fn oldest(&self) -> Option<LogIndex> {
+        (self.len > 0).then(|| self.records.get(self.records.start()).at.index)
+    }
+
+    /// Rejects the unrecorded keys below `index` from now on.
+    pub(super) fn raise_horizon(&mut self, index: LogIndex) {
+        self.horizon = self.horizon.max(index);
+    }
+
     pub(super) fn records(&self) -> &Records {
         &self.records
     }
@@ -73,7 +87,7 @@ impl Table {
     /// Returns whether the table rejects new keys, because the minimum retention has forced it to
     /// grow to several times its size limit.
     pub(crate) fn is_full(&self, limits: KeyLimits) -> bool {
-        self.bytes >= limits.table_bytes.saturating_mul(FULL_FACTOR)
+        self.bytes >= limits.full_bytes()
     }
 
     /// Evicts the oldest records while the table exceeds its size limit, except for records from
@@ -94,7 +108,7 @@ impl Table {
             self.index.remove(&record.name, position);
             self.len -= 1;
             self.bytes -= cost(&record);
-            self.horizon = self.horizon.max(record.at.index.next());
+            self.raise_horizon(record.at.index.next());
         }
     }
 }

@@ -88,7 +88,7 @@ impl Model {
                     reply: reply(*position, *at),
                 },
                 None if request.known < self.horizon => KeyOutcome::Refused(WriteError::KeyExpired),
-                None if was_full => KeyOutcome::Refused(WriteError::Overloaded),
+                None if was_full => KeyOutcome::Refused(WriteError::KeyTableFull),
                 None => {
                     self.done
                         .push((request.number, request.digest, position, index));
@@ -104,21 +104,32 @@ impl Model {
         }
         results
     }
+
+    fn expire(&mut self, expiry: Expiry) {
+        while self.bytes() > expiry.keep_bytes && self.done[0].3 < expiry.before.0 {
+            let (.., at) = self.done.remove(0);
+            self.horizon = at + 1;
+        }
+    }
 }
 
-/// One step of a history: an entry, or a restart from the encoded tables. Each request of an entry
-/// has three fields: how far back its key is in the list of keys (0 for a new key), the age of a
-/// new key's index, and whether the key is reused for a different request.
+/// One step of a history: an entry with requests, an expiry, or a restart from the encoded tables.
+/// Each request has three fields: how far back its key is in the list of keys (0 for a new key),
+/// the age of a new key's index, and whether the key is reused for a different request.
 #[derive(Clone, Debug)]
 enum Event {
     Entry(Vec<(usize, u64, bool)>),
+    Expiry { age: u64, keep_bytes: u64 },
     Restart,
 }
 
 fn events() -> impl Strategy<Value = Vec<Event>> {
     let request = (0usize..25, 0u64..12, prop::bool::weighted(0.1));
     let entry = proptest::collection::vec(request, 0..6).prop_map(Event::Entry);
-    proptest::collection::vec(prop_oneof![8 => entry, 1 => Just(Event::Restart)], 1..60)
+    let expiry =
+        (0u64..8, 0u64..3000).prop_map(|(age, keep_bytes)| Event::Expiry { age, keep_bytes });
+    let event = prop_oneof![8 => entry, 1 => expiry, 1 => Just(Event::Restart)];
+    proptest::collection::vec(event, 1..60)
 }
 
 proptest! {
@@ -132,10 +143,22 @@ proptest! {
         let mut made: Vec<Request> = Vec::new();
         let mut executed: BTreeMap<u64, u64> = BTreeMap::new();
         let mut index = 20;
+        let mut expired_before = 0;
         for event in events {
-            let Event::Entry(requests) = event else {
-                keys = Keys::decode(&bytes(&keys)).unwrap().0;
-                continue;
+            let requests = match event {
+                Event::Entry(requests) => requests,
+                Event::Expiry { age, keep_bytes } => {
+                    index += 1;
+                    let expiry = Expiry { before: LogIndex(index - age), keep_bytes };
+                    keys = keys.after_expiry(expiry);
+                    model.expire(expiry);
+                    expired_before = expired_before.max(expiry.before.0);
+                    continue;
+                }
+                Event::Restart => {
+                    keys = Keys::decode(&bytes(&keys)).unwrap().0;
+                    continue;
+                }
             };
             index += 1;
             let requests: Vec<Request> = requests.into_iter().map(|(back, age, other)| {
@@ -159,7 +182,9 @@ proptest! {
                     }
                     KeyOutcome::Replayed { at, .. } => prop_assert_eq!(before, Some(at.index.0)),
                     KeyOutcome::Refused(WriteError::KeyExpired) => {
-                        let kept = before.is_some_and(|at| at + LIMITS.retention_entries > index);
+                        let kept = before.is_some_and(|at| {
+                            at + LIMITS.retention_entries > index && at >= expired_before
+                        });
                         prop_assert!(!kept, "the key was evicted too early");
                     }
                     KeyOutcome::Refused(_) => {}

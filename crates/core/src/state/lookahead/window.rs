@@ -116,6 +116,7 @@ impl Window {
                     self.push(database, id.index, None);
                 }
             }
+            Content::ExpireKeys(expiry) => self.keys.admit_expiry(expiry),
             Content::Cut if !self.stops_at_cut => self.last_cut = id.index,
             Content::Barrier | Content::Load { .. } | Content::DatabaseLoad { .. } => {}
             Content::Cut
