@@ -102,6 +102,10 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} has a nearly full database; see /status"
+      - alert: SqlrepKeyTableNearLimit
+        expr: sqlrep_problem{kind="key_table_near_limit"} == 1
+        annotations:
+          summary: "The table of idempotency keys is nearly full, so writes with a key may fail"
       - alert: SqlrepMirrorFails
         expr: sqlrep_problem{kind="mirror_failing"} == 1
         for: 5m

@@ -20,9 +20,12 @@ const SCHEMA: &str = "\
 CREATE TABLE settings (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE users (name TEXT PRIMARY KEY, record BLOB NOT NULL) WITHOUT ROWID;";
 
-/// The settings that were added after release 0.1.5, with the value that selects its behavior. That
+/// The settings that were added after release 0.1.5, with the value that selects its behavior. A
 /// release can't restore a setting that it doesn't know, so a backup omits these values.
-const IMPLIED: [(&str, &str); 1] = [("driver_drop_keeps_rows", "false")];
+const IMPLIED: [(&str, &str); 2] = [
+    ("driver_drop_keeps_rows", "false"),
+    ("key_expiry_by_age", "false"),
+];
 
 /// What a cluster replicates besides its databases.
 #[derive(Clone, Default, PartialEq, Eq)]

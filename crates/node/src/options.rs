@@ -3,7 +3,7 @@
 use crate::NodeError;
 use async_trait::async_trait;
 use sqlrep_backup::Levels;
-use sqlrep_core::{NodeId, Settings, Transport, has_host_name};
+use sqlrep_core::{KeyLimits, NodeId, Settings, Transport, has_host_name};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Clock, Env};
 use sqlrep_replica::CheckpointPolicy;
@@ -212,9 +212,16 @@ pub struct NodeOptions {
     pub has_initial_data: bool,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
     /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys`,
-    /// `driver_drop_keeps_rows`, `pipelined_transactions` or `change_feed` changes the setting for
-    /// the whole cluster.
+    /// `driver_drop_keeps_rows`, `key_expiry_by_age`, `pipelined_transactions` or `change_feed`
+    /// changes the setting for the whole cluster.
     pub cluster_settings: BTreeMap<String, String>,
+    /// For tests: replaces the cluster's limits for idempotency keys, which can't be as small. It
+    /// must be equal on all nodes and at every start.
+    #[doc(hidden)]
+    pub key_limits: Option<KeyLimits>,
+    /// For tests: the age from which `key_expiry_by_age` may expire a key.
+    #[doc(hidden)]
+    pub key_age: Duration,
     /// The heartbeat and election timeouts.
     pub profile: Profile,
     /// This node's preference for being the leader. The leader transfers leadership to a voter with
@@ -281,7 +288,8 @@ pub struct NodeOptions {
     /// that version, so its members can be downgraded to a release that supports it. Below version
     /// 6, `writers_wait`, `driver_foreign_keys` and `pipelined_transactions` must be off, and are
     /// off by default. Below version 7, `change_feed` must be off. Below version 9,
-    /// `driver_drop_keeps_rows` must be off, and is off by default.
+    /// `driver_drop_keeps_rows` must be off, and is off by default. The same applies to
+    /// `key_expiry_by_age` below version 10.
     pub rules_max: Rules,
     /// Size in bytes of a log segment file. Defaults to 64 MiB.
     pub log_segment_bytes: u64,
@@ -378,6 +386,8 @@ impl NodeOptions {
             origin: None,
             has_initial_data: false,
             cluster_settings: BTreeMap::new(),
+            key_limits: None,
+            key_age: Duration::from_millis(settings.key_age_ms),
             profile: Profile::Standard,
             leader_priority: 0,
             failure_domain: String::new(),
@@ -432,6 +442,7 @@ impl NodeOptions {
         settings.reap_learner_ms = ms(self.reap_learner_after);
         settings.leader_priority = self.leader_priority;
         settings.rejoin_after_removal = self.rejoin_after_removal;
+        settings.key_age_ms = ms(Some(self.key_age));
         settings.join_only = self.join_only;
         // Without TLS, any caller could collect this node's credentials.
         settings.follows_callers =

@@ -44,8 +44,11 @@ pub enum Rules {
     V8,
     /// A DROP TABLE can be marked to run without foreign key enforcement. The rows that refer to a
     /// dropped table are checked for a warning in the log.
-    #[default]
     V9,
+    /// Execution is the same as in `V9`. A cluster whose members all support this version can
+    /// expire idempotency keys by age.
+    #[default]
+    V10,
 }
 
 impl Rules {
@@ -62,6 +65,7 @@ impl Rules {
             Self::V7 => 7,
             Self::V8 => 8,
             Self::V9 => 9,
+            Self::V10 => 10,
         }
     }
 
@@ -78,6 +82,7 @@ impl Rules {
             7 => Some(Self::V7),
             8 => Some(Self::V8),
             9 => Some(Self::V9),
+            10 => Some(Self::V10),
             _ => None,
         }
     }

@@ -588,7 +588,9 @@ pub(crate) struct NodeArguments {
     pub(crate) transaction_limit: Option<u32>,
 
     /// Minimum number of log entries for which an idempotency key is kept. A retry within this
-    /// window gets the original response. Default: 1000000, enough for hours of individual writes
+    /// window gets the original response. If the keys don't fit, the setting key_expiry_by_age
+    /// keeps them for as little as five minutes. Default: 1000000, enough for hours of individual
+    /// writes
     #[arg(long, env = "SQLREP_KEY_RETENTION_ENTRIES", value_name = "ENTRIES",
           help_heading = CLUSTER)]
     pub(crate) key_retention_entries: Option<u64>,

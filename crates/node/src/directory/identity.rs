@@ -217,7 +217,8 @@ mod tests {
         };
         let text = identity.encode();
         let end = concat!(
-            r#","writers_wait":true,"driver_foreign_keys":true,"driver_drop_keeps_rows":true}"#,
+            r#","writers_wait":true,"driver_foreign_keys":true,"driver_drop_keeps_rows":true,"#,
+            r#""key_expiry_by_age":true}"#,
             "\nswitches {\"foreign_keys\":\"false\"}\nchecksum "
         );
         assert!(text.contains(end), "{text}");

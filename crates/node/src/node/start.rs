@@ -126,7 +126,7 @@ fn parts(
             cluster: identity.proposed,
             settings: identity.settings.encode().into(),
         }),
-        keys: identity.settings.keys(),
+        keys: options.key_limits.unwrap_or(identity.settings.keys()),
         env: opened.env.clone(),
         settings: options.settings(),
     }

@@ -213,6 +213,10 @@ mod tests {
         let newest = StoredSettings::for_new_cluster(Rules::default());
         let why = check_release("v0.1.5+rules.8", &newest).unwrap_err();
         assert!(why.contains("driver_drop_keeps_rows"), "{why}");
+        let why = check_release("v0.1.6+rules.9", &newest).unwrap_err();
+        assert!(why.contains("key_expiry_by_age"), "{why}");
+        let upgraded = StoredSettings::for_new_cluster(Rules::V9);
+        assert_eq!(check_release("v0.1.6+rules.9", &upgraded), Ok(()));
         let mut settings = StoredSettings::for_new_cluster(Rules::V8);
         assert_eq!(rejected(&settings), [true, false, false]);
         settings.change_feed = true;

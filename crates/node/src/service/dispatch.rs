@@ -4,6 +4,7 @@ use super::admin::NodeService;
 use super::database::DatabaseService;
 use super::rewind::Rewind;
 use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
+use crate::settings::StoredSettings;
 use bytes::Bytes;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, DatabaseId, NodeId, PeerService};
@@ -109,6 +110,10 @@ impl PeerService for PeerHandler {
     fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
         let service = self.service.get()?.upgrade()?;
         Some(service.extras.initial_data.genesis_settings(&agreed))
+    }
+
+    fn expires_keys_by_age(&self, settings: &[u8]) -> bool {
+        StoredSettings::decode(settings).is_ok_and(|settings| settings.key_expiry_by_age)
     }
 
     fn favorite(&self, leader: Option<NodeId>, writes: u64) -> Option<(NodeId, u64)> {

@@ -10,6 +10,7 @@ mod database;
 mod dispatch;
 mod extras;
 mod factory;
+mod key_table;
 mod lookup;
 mod monitor;
 mod named;

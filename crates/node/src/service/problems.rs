@@ -1,5 +1,6 @@
 //! Determines the problems of this node from its status.
 
+use super::key_table;
 use sqlrep_core::{MemberStatus, Role};
 use sqlrep_service::monitor::{Problem, ProblemKind as Kind, ProblemSource, RecentIncrease};
 use sqlrep_service::{Admin, FeedStatus, Histogram, Status, TWO_VOTERS, Task};
@@ -78,6 +79,7 @@ impl Problems {
         all.extend(self.of_metrics(&status));
         let differences = admin.extensions().differences.into_iter();
         all.extend(differences.map(|difference| Kind::ExtensionsDiffer.with(difference)));
+        all.extend(key_table::problem(raft, &status));
         all.extend(of_backup(&status));
         all.extend(admin.tasks().into_iter().filter_map(|(task, task_status)| {
             let kind = match task {

@@ -17,7 +17,7 @@ pub struct ClusterSettings {
     /// hexadecimal literal. Raising the limit increases memory use on every node accordingly.
     pub request_bytes_max: u64,
     /// Minimum number of log entries for which an idempotency key is kept. A higher value lets
-    /// clients retry later.
+    /// clients retry later. The setting `key_expiry_by_age` overrides it if the keys don't fit.
     #[serde(default = "key_retention_entries")]
     pub key_retention_entries: u64,
     /// Size budget in bytes for idempotency keys and their replies. Keys are kept beyond the

@@ -20,5 +20,6 @@ pub(crate) use initial_data::{Candidate, Phase, Record};
 pub(crate) use shared::SharedSettings;
 pub(crate) use singleton::Instance;
 pub(crate) use stored::{
-    DATABASES, DEFAULT_ALIASES, SWITCHES, StoredSettings, TENANT_RULES, Values, switch_rules,
+    DATABASES, DEFAULT_ALIASES, KEY_EXPIRY, SWITCHES, StoredSettings, TENANT_RULES, Values,
+    switch_rules,
 };

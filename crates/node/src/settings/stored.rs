@@ -21,6 +21,7 @@ const FOREIGN_KEYS: &str = "foreign_keys";
 const WRITERS_WAIT: &str = "writers_wait";
 const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
 const DROP_KEEPS_ROWS: &str = "driver_drop_keeps_rows";
+pub(crate) const KEY_EXPIRY: &str = "key_expiry_by_age";
 const PIPELINED: &str = "pipelined_transactions";
 const CHANGE_FEED: &str = "change_feed";
 const VOTERS: &str = "voters";
@@ -37,7 +38,7 @@ pub(crate) const TENANT_RULES: Rules = Rules::V8;
 pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 8] = [
+pub(crate) const SWITCHES: [&str; 9] = [
     FOREIGN_KEYS,
     WRITERS_WAIT,
     DRIVER_FOREIGN_KEYS,
@@ -46,6 +47,7 @@ pub(crate) const SWITCHES: [&str; 8] = [
     VOTERS,
     DATABASES,
     DROP_KEEPS_ROWS,
+    KEY_EXPIRY,
 ];
 
 /// Returns the rules that every member must support before `name`, which is one of the
@@ -56,6 +58,7 @@ pub(crate) fn switch_rules(name: &str) -> Rules {
         VOTERS => Rules::V8,
         DATABASES => TENANT_RULES,
         DROP_KEEPS_ROWS => Rules::V9,
+        KEY_EXPIRY => Rules::V10,
         _ => Rules::V6,
     }
 }
@@ -83,6 +86,9 @@ pub(crate) struct StoredSettings {
     /// Whether DROP TABLE on a Hrana connection runs without foreign key enforcement by default.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) driver_drop_keeps_rows: bool,
+    /// Whether the leader expires old idempotency keys from a table that is nearly full.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) key_expiry_by_age: bool,
     /// Whether a transaction releases the writer as soon as its commit is proposed.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) pipelined_transactions: bool,
@@ -178,6 +184,7 @@ impl StoredSettings {
             writers_wait: rules >= switch_rules(WRITERS_WAIT),
             driver_foreign_keys: rules >= switch_rules(DRIVER_FOREIGN_KEYS),
             driver_drop_keeps_rows: rules >= switch_rules(DROP_KEEPS_ROWS),
+            key_expiry_by_age: rules >= switch_rules(KEY_EXPIRY),
             ..Self::default()
         }
         .with_default_page_limit(rules)
@@ -214,7 +221,7 @@ impl StoredSettings {
         switches.any(|(name, on)| on && switch_rules(name) >= rules)
     }
 
-    fn added_switches(&self) -> [(&'static str, bool); 7] {
+    fn added_switches(&self) -> [(&'static str, bool); 8] {
         [
             (WRITERS_WAIT, self.writers_wait),
             (DRIVER_FOREIGN_KEYS, self.driver_foreign_keys),
@@ -223,6 +230,7 @@ impl StoredSettings {
             (VOTERS, self.voters > 0),
             (DATABASES, self.databases),
             (DROP_KEEPS_ROWS, self.driver_drop_keeps_rows),
+            (KEY_EXPIRY, self.key_expiry_by_age),
         ]
     }
 
@@ -251,6 +259,7 @@ impl StoredSettings {
         let writers_wait = switch(WRITERS_WAIT, self.writers_wait)?;
         let driver_foreign_keys = switch(DRIVER_FOREIGN_KEYS, self.driver_foreign_keys)?;
         let driver_drop_keeps_rows = switch(DROP_KEEPS_ROWS, self.driver_drop_keeps_rows)?;
+        let key_expiry_by_age = switch(KEY_EXPIRY, self.key_expiry_by_age)?;
         let pipelined_transactions = switch(PIPELINED, self.pipelined_transactions)?;
         let change_feed = switch(CHANGE_FEED, self.change_feed)?;
         let databases = switch(DATABASES, self.databases)?;
@@ -271,6 +280,7 @@ impl StoredSettings {
             writers_wait,
             driver_foreign_keys,
             driver_drop_keeps_rows,
+            key_expiry_by_age,
             pipelined_transactions,
             change_feed,
             databases,

@@ -15,8 +15,10 @@ async fn start(directory: &Path, rules: Rules, join: Option<&Node>) -> Node {
         .mode(Mode::Page)
         // As in a cluster that an earlier release has formed.
         .with(|options| {
-            options.cluster_settings =
-                [("driver_drop_keeps_rows".to_owned(), "false".to_owned())].into();
+            let off = |name: &str| (name.to_owned(), "false".to_owned());
+            options.cluster_settings = ["driver_drop_keeps_rows", "key_expiry_by_age"]
+                .map(off)
+                .into();
         })
         .join(join.map(Node::raft_address))
         .with(small_segments)
@@ -28,6 +30,29 @@ async fn turn_on(node: &Node, name: &str) -> Result<(), String> {
     let (admin, values) = (node.admin(), [(name.to_owned(), "true".to_owned())]);
     let changed = admin.change_settings(values.into(), LIMIT).await;
     changed.map(drop).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn the_expiry_of_keys_by_age_waits_for_the_last_upgrade() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name: &str| data.path().join(name);
+    let new = start(&path("1"), Rules::default(), None).await;
+    new.ready(LIMIT).await.unwrap();
+    let old = start(&path("2"), Rules::V9, Some(&new)).await;
+    old.ready(LIMIT).await.unwrap();
+    let error = turn_on(&new, "key_expiry_by_age").await.unwrap_err();
+    assert!(error.contains("upgrade it first"), "{error}");
+
+    Box::pin(old.stop()).await;
+    let upgraded = start(&path("2"), Rules::default(), Some(&new)).await;
+    upgraded.ready(LIMIT).await.unwrap();
+    turn_on(&upgraded, "key_expiry_by_age").await.unwrap();
+    let late = start(&path("3"), Rules::V9, Some(&new)).await;
+    let error = late.entered().await.unwrap_err().to_string();
+    assert!(error.contains("setting key_expiry_by_age is on"), "{error}");
+    for node in [late, upgraded, new] {
+        Box::pin(node.stop()).await;
+    }
 }
 
 #[tokio::test]

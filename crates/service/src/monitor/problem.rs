@@ -51,6 +51,7 @@ kinds! {
     MountLost = "mount_lost",
     UnreplicatedFile = "unreplicated_file",
     DatabaseNearLimit = "database_near_limit",
+    KeyTableNearLimit = "key_table_near_limit",
     MirrorFailing = "mirror_failing",
     QueuedWriteFailed = "queued_write_failed",
     BackupFailing = "backup_failing",

@@ -26,6 +26,7 @@ fn a_restore_has_the_configuration_unless_a_flag_says_otherwise() {
     let mut old = Machine::first(&["--page-size=8192", "--databases"]);
     succeeds(old.run(&["settings", "foreign_keys=true", "change_feed=true"]));
     succeeds(old.run(&["settings", "driver_drop_keeps_rows=false"]));
+    succeeds(old.run(&["settings", "key_expiry_by_age=false"]));
     let password = succeeds(old.run(&["users", "add", "app"]));
     assert!(old.node.stop().success());
 
@@ -36,6 +37,7 @@ fn a_restore_has_the_configuration_unless_a_flag_says_otherwise() {
             "foreign_keys=true",
             "change_feed=false",
             "driver_drop_keeps_rows=false",
+            "key_expiry_by_age=false",
             "page_bytes=8192",
             "databases=true",
         ],

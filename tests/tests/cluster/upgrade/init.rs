@@ -102,7 +102,8 @@ fn the_files_serve_an_upgrade_a_new_machine_and_a_restore(release: &str) {
 fn users_need_upgraded_members_and_cc58f3e_still_restores_the_data() {
     let (mut first, mut second) = (Machine::first(&["--databases"]), Machine::new());
     // The old release can't join while a setting that it lacks is on.
-    succeeds(first.run(&["settings", "driver_drop_keeps_rows=false"]));
+    let off = ["driver_drop_keeps_rows=false", "key_expiry_by_age=false"];
+    succeeds(first.run(&["settings", off[0], off[1]]));
     second.program = released_program(FOURTH);
     second.join(&first);
     fails(&first.run(&["users", "add", "app"]), "upgrade it first");

@@ -275,6 +275,7 @@ fn founding_members_can_be_restarted_with_matching_settings() {
         world.cluster_settings = values(&[
             ("driver_drop_keeps_rows", false),
             ("driver_foreign_keys", false),
+            ("key_expiry_by_age", false),
             ("writers_wait", false),
         ]);
         let limit = ("transaction_pages_max".to_owned(), "65536".to_owned());

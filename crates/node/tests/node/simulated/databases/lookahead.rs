@@ -6,7 +6,7 @@ use crate::changes::Seen;
 use crate::simulated::mode::test_in_mode;
 use crate::simulated::sessions::request_of;
 use crate::simulated::world::{World, simulated};
-use sqlrep_core::{IdempotencyKey, ReadLevel};
+use sqlrep_core::{IdempotencyKey, KeyLimits, ReadLevel, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_node::Node;
 use sqlrep_service::{SessionOptions, WriteOptions};
@@ -115,6 +115,51 @@ fn a_retry_is_not_executed_again_and_delays_only_its_database() {
     });
 }
 
+fn an_expiry_of_keys_delays_no_database() {
+    simulated(async || {
+        let mut world = world(5);
+        world.configure = |_, options| {
+            // The keys reach this age during the long write.
+            options.key_age = 3 * LONG + LONG / 8;
+            options.key_limits = Some(KeyLimits {
+                table_bytes: 500,
+                ..KeyLimits::default()
+            });
+        };
+        let nodes = start(&mut world, &ALL).await;
+        let database = open(&nodes[0], "b").await;
+        let keyed = async |number: i64| {
+            let options = WriteOptions {
+                wait_max: None,
+                key: Some(IdempotencyKey::new(&number.to_string()).unwrap()),
+            };
+            let insert = request_of(&["INSERT INTO t (x) VALUES (1)"]);
+            database.execute(insert, options).await.map(drop)
+        };
+        let mut count = 0;
+        while keyed(count).await != Err(WriteError::KeyTableFull) {
+            count += 1;
+            assert!(count < 100);
+        }
+        let others = async {
+            let last = || nodes[0].status().log.last;
+            let (began, before) = (Instant::now(), last());
+            while last() == before {
+                assert!(began.elapsed() < LONG * 3 / 4, "no expiry was proposed");
+                sleep(LONG / 100).await;
+            }
+            let proposed = Instant::now();
+            insert(&nodes[1], "default", 1).await;
+            assert!(proposed.elapsed() < LONG / 16, "the expiry delayed a write");
+        };
+        during_long_write(&nodes, "a", others).await;
+        sleep(LONG).await;
+        keyed(count).await.unwrap();
+        assert_eq!(sum(&nodes, "b").await, count + 1);
+        assert_equal(&nodes).await;
+    });
+}
+
 fn a_fork_has_no_later_write_of_its_source() {
     simulated(async || {
         let nodes = start(&mut world(3), &ALL).await;
@@ -180,6 +225,7 @@ test_in_mode!(
     statement, Statement:
     other_databases_are_written_and_read_meanwhile,
     a_retry_is_not_executed_again_and_delays_only_its_database,
+    an_expiry_of_keys_delays_no_database,
     a_fork_has_no_later_write_of_its_source,
     early_entries_survive_cuts_checkpoints_and_the_change_feed,
 );

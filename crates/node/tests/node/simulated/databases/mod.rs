@@ -5,6 +5,7 @@ mod catalog;
 mod copies;
 mod feed;
 mod isolation;
+mod key_expiry;
 mod limits;
 mod lookahead;
 mod losses;
