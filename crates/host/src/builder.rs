@@ -3,11 +3,11 @@
 use crate::directory::{Directory, Kind};
 use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter};
 use crate::standing::{enter_and_watch, store_cluster_id};
-use crate::{Host, HostError};
+use crate::{Host, HostError, key_expiry};
 use sqlrep_access::Trust;
 use sqlrep_core::{
-    BootstrapPlan, Genesis, KeyLimits, Member, NoPeerService, PanicAlarm, Parts, Peer, Settings,
-    StateMachine, StorageError,
+    BootstrapPlan, Genesis, KeyLimits, Member, PanicAlarm, Parts, Peer, Settings, StateMachine,
+    StorageError,
 };
 use sqlrep_transport_tcp::{
     Identity, LinkTls, Listener, Options, Sockets, TcpTransport, TlsSockets, system_sockets,
@@ -39,6 +39,7 @@ pub struct Builder {
     is_tcp: bool,
     secret: Option<PathBuf>,
     tuning: Settings,
+    key_limits: KeyLimits,
 }
 
 impl Builder {
@@ -58,6 +59,7 @@ impl Builder {
             is_tcp: true,
             secret: None,
             tuning: Settings::default(),
+            key_limits: KeyLimits::default(),
         }
     }
 
@@ -107,13 +109,23 @@ impl Builder {
         self
     }
 
+    /// Replaces the limits for idempotency keys in a test. They must be equal on all nodes and at
+    /// every start.
+    #[doc(hidden)]
+    pub fn key_limits(mut self, limits: KeyLimits) -> Self {
+        self.key_limits = limits;
+        self
+    }
+
     /// Starts a host of the state machine that `open` returns.
     pub(crate) async fn start_with<M: StateMachine>(
         mut self,
-        kind: Kind,
+        mut kind: Kind,
         open: impl FnOnce(&Directory) -> Result<M, HostError>,
     ) -> Result<Host<M>, HostError> {
         self.check()?;
+        kind.settings = key_expiry::switched(kind.settings.as_bytes(), true)?;
+        kind.capabilities.key_expiry = true;
         if let Some(secret) = self.secret.take() {
             let tls = LinkTls::mutual(sqlrep_access::Identity::Secret(secret), Trust::default());
             let tls = tls.map_err(|error| HostError::Invalid(error.to_string()))?;
@@ -141,17 +153,18 @@ impl Builder {
             machine: machine.clone(),
             log: log.clone(),
             transport: tcp.clone(),
-            service: Arc::new(NoPeerService),
+            service: Arc::new(key_expiry::Service),
             genesis: Some(Genesis {
                 cluster: identity.proposed,
                 settings: plan.settings.clone(),
             }),
-            keys: KeyLimits::default(),
+            keys: self.key_limits,
             env: env.clone(),
             settings,
         };
         let member = alarm.watch(Box::pin(Member::start(parts))).await;
         let member = member.map_err(|error| duties::explain_start_failure(&log, error))?;
+        key_expiry::check_releases(&member, &tcp);
 
         let mut tasks = JoinSet::new();
         let cluster = ClusterWatch::new(member.membership(), Some(tcp.clone()));

@@ -3,6 +3,7 @@
 use crate::directory::Directory;
 use crate::standing::Standing;
 use crate::{HostError, duties};
+use bytes::Bytes;
 use sqlrep_core::{
     IdempotencyKey, Member, MemberError, ReadBound, ReadError, ReadLevel, Route, StateMachine,
     StorageError, Transport, Written,
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Time for which a write or a read waits for the cluster.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -118,6 +119,18 @@ impl<M: StateMachine> Host<M> {
         }
         let left = deadline.saturating_duration_since(Instant::now());
         Ok(Box::pin(self.member.write_keyed(request, key, Route::Forward, left)).await?)
+    }
+
+    /// Returns the current cluster settings.
+    pub(crate) async fn settings(&self) -> Result<Bytes, HostError> {
+        self.catch_up().await?;
+        // The settings arrive with the cluster's ID, for which a read doesn't wait.
+        let mut cluster = self.member.membership();
+        let formed = timeout(WAIT_MAX, cluster.wait_for(|cluster| cluster.id.0 != 0));
+        if !matches!(formed.await, Ok(Ok(_))) {
+            return Err(self.not_joined());
+        }
+        Ok(self.member.status().settings)
     }
 
     /// Waits until this node has applied every write that was acknowledged before the call.

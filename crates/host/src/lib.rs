@@ -28,6 +28,7 @@ mod directory;
 pub mod duties;
 mod error;
 mod host;
+mod key_expiry;
 mod simple;
 #[cfg(feature = "sql")]
 mod sql;

@@ -28,6 +28,9 @@ pub struct Capabilities {
     /// former instance.
     #[doc(hidden)]
     pub standbys: bool,
+    /// Whether a host can apply the expiry of idempotency keys. A node announces that with `rules`.
+    #[doc(hidden)]
+    pub key_expiry: bool,
     /// The node's preference for being the leader.
     pub leader_priority: i32,
     /// The memory that the node can provide for a write.
@@ -59,6 +62,7 @@ impl Capabilities {
             users: find("users").is_some(),
             chains: find("chains").is_some(),
             standbys: find("standbys").is_some(),
+            key_expiry: find("expiry").is_some(),
             leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
             sql_memory_bytes: find("memory").and_then(|value| value.parse().ok()),
             rules: find("rules").and_then(|value| value.parse().ok()),
@@ -86,6 +90,7 @@ impl Capabilities {
             self.users.then(|| "+users".to_owned()),
             self.chains.then(|| "+chains".to_owned()),
             self.standbys.then(|| "+standbys".to_owned()),
+            self.key_expiry.then(|| "+expiry".to_owned()),
             (self.leader_priority != 0).then(|| format!("+priority.{}", self.leader_priority)),
             self.sql_memory_bytes
                 .map(|bytes| format!("+memory.{bytes}")),
@@ -112,6 +117,7 @@ mod tests {
             users: false,
             chains: false,
             standbys: false,
+            key_expiry: false,
             leader_priority: -2,
             sql_memory_bytes: Some(32),
             rules: Some(8),
@@ -129,6 +135,7 @@ mod tests {
             "v1+users",
             "v1+chains",
             "v1+standbys",
+            "v1+expiry",
             "v1+loads+rules.4",
         ] {
             assert_eq!(Capabilities::decode(text).encode("v1", None), text);

@@ -185,6 +185,10 @@ impl<S: SimpleMachine> StateMachine for Replicated<S> {
     type Source = Source;
     type Sink = Sink;
 
+    fn takes(&self, settings: &[u8]) -> bool {
+        crate::key_expiry::decode(settings).is_ok()
+    }
+
     fn encode_request(&self, request: &Bytes) -> Bytes {
         request.clone()
     }

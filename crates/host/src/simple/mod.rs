@@ -59,7 +59,8 @@ impl<S: SimpleMachine> Host<Replicated<S>> {
     }
 
     /// Like [`write`](Self::write), but a repetition with the same `key`, through any node, returns
-    /// the first reply and applies nothing. Keys last for at least a million log entries.
+    /// the first reply and applies nothing. Keys last for a million log entries, or for at least
+    /// five minutes if they [don't fit](Self::set_key_expiry_by_age).
     ///
     /// # Errors
     ///

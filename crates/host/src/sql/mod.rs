@@ -8,11 +8,11 @@ pub use mode::SqlMode;
 
 use crate::directory::Kind;
 use crate::host::{WAIT_MAX, parse_key};
-use crate::{Builder, Host, HostError, duties};
+use crate::{Builder, Host, HostError, duties, key_expiry};
 use sqlrep_core::{IdempotencyKey, MemberError, WriteError};
 use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, Rows, Rules, SqlSettings};
 use sqlrep_transport_tcp::Capabilities;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 
@@ -62,7 +62,8 @@ impl<M: SqlMode> Host<Sql<M>> {
     }
 
     /// Like [`execute`](Self::execute), but a repetition with the same `key`, through any node,
-    /// returns the first reply and executes nothing. Keys last for at least a million log entries.
+    /// returns the first reply and executes nothing. Keys last for a million log entries, or for at
+    /// least five minutes if they [don't fit](Self::set_key_expiry_by_age).
     ///
     /// # Errors
     ///
@@ -123,14 +124,7 @@ impl<M: SqlMode> Host<Sql<M>> {
         &self,
         change: impl FnOnce(&mut SqlSettings),
     ) -> Result<(), HostError> {
-        self.catch_up().await?;
-        // The settings arrive with the cluster's ID, for which a read doesn't wait.
-        let mut cluster = self.member.membership();
-        let formed = timeout(WAIT_MAX, cluster.wait_for(|cluster| cluster.id.0 != 0));
-        if !matches!(formed.await, Ok(Ok(_))) {
-            return Err(self.not_joined());
-        }
-        let from = self.member.status().settings;
+        let from = self.settings().await?;
         let old = machine::decode_settings(&from).map_err(MemberError::from)?;
         let mut new = old.clone();
         change(&mut new);
@@ -141,7 +135,8 @@ impl<M: SqlMode> Host<Sql<M>> {
             return Err(HostError::Invalid(what.to_owned()));
         }
         if new != old {
-            let to = machine::encode_settings(&new).into();
+            let to = machine::encode_settings(&new);
+            let to = key_expiry::switched(to.as_bytes(), key_expiry::is_on(&from))?.into();
             self.member.change_settings(from, to, WAIT_MAX).await?;
         }
         Ok(())

@@ -4,5 +4,6 @@
 
 mod accidents;
 mod fixture;
+mod keys;
 mod mistakes;
 mod sql;

@@ -1,0 +1,143 @@
+//! The cluster setting `key_expiry_by_age`, which every kind of state machine has.
+//!
+//! Hosts of release 0.1.6 can't apply an expiry. The setting is therefore turned on only after all
+//! members have announced support, and while it is on, the handshake rejects the others.
+
+use crate::host::WAIT_MAX;
+use crate::{Host, HostError};
+use async_trait::async_trait;
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use sqlrep_core::{Member, NodeId, PeerService, StateMachine};
+use sqlrep_transport_tcp::{Capabilities, TcpTransport};
+use std::time::Duration;
+
+const NAME: &str = "key_expiry_by_age";
+
+/// Timeout for contacting a member in order to learn its release.
+const CONTACT_MAX: Duration = Duration::from_secs(2);
+
+/// Decodes the cluster settings, which are a JSON object.
+pub(crate) fn decode(settings: &[u8]) -> Result<Map<String, Value>, HostError> {
+    serde_json::from_slice(settings).map_err(HostError::state)
+}
+
+pub(crate) fn is_on(settings: &[u8]) -> bool {
+    decode(settings).is_ok_and(|settings| settings.get(NAME) == Some(&Value::Bool(true)))
+}
+
+/// Returns `settings` with the setting turned on or off. It is omitted if it is off.
+pub(crate) fn switched(settings: &[u8], on: bool) -> Result<String, HostError> {
+    let mut settings = decode(settings)?;
+    match on {
+        true => settings.insert(NAME.to_owned(), true.into()),
+        false => settings.shift_remove(NAME),
+    };
+    Ok(Value::Object(settings).to_string())
+}
+
+/// Tells `core` the setting. Hosts have no requests of their own.
+pub(crate) struct Service;
+
+#[async_trait]
+impl PeerService for Service {
+    async fn call(&self, _from: NodeId, _request: Bytes) -> Bytes {
+        Bytes::new()
+    }
+
+    fn expires_keys_by_age(&self, settings: &[u8]) -> bool {
+        is_on(settings)
+    }
+}
+
+/// Makes the handshake reject the releases that lack the setting, while it is on.
+pub(crate) fn check_releases<M: StateMachine>(member: &Member<M>, tcp: &TcpTransport) {
+    let cluster = member.membership();
+    tcp.set_release_check(move |release| check_release(release, &cluster.borrow().settings));
+}
+
+fn check_release(release: &str, settings: &[u8]) -> Result<(), String> {
+    if Capabilities::decode(release).key_expiry || !is_on(settings) {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster setting {NAME} is on, which that release doesn't support; upgrade the node"
+    ))
+}
+
+/// Idempotency keys.
+impl<M: StateMachine> Host<M> {
+    /// Changes the cluster setting `key_expiry_by_age`, which is on in a new cluster. In a cluster
+    /// that release 0.1.6 has formed, turn it on once all nodes are upgraded.
+    ///
+    /// A key normally lasts for a million log entries. If the keys and their replies exceed 192 MiB
+    /// before that, this setting lets those expire that are older than five minutes. Without it,
+    /// they can reach 256 MiB, and every write with a new key then fails with
+    /// [`KeyTableFull`](sqlrep_core::WriteError::KeyTableFull).
+    ///
+    /// # Errors
+    ///
+    /// Fails if another change comes first, or if there is no majority. Turning the setting on also
+    /// fails if a member runs an earlier release, or is unreachable and might run one.
+    pub async fn set_key_expiry_by_age(&self, on: bool) -> Result<(), HostError> {
+        let from = self.settings().await?;
+        if is_on(&from) == on {
+            return Ok(());
+        }
+        if on {
+            self.check_members_support_expiry().await?;
+        }
+        let to = switched(&from, on)?.into();
+        Ok(self.member.change_settings(from, to, WAIT_MAX).await?)
+    }
+
+    async fn check_members_support_expiry(&self) -> Result<(), HostError> {
+        let status = self.member.status();
+        for (node, member) in &status.members {
+            if *node == status.node {
+                continue;
+            }
+            // Followers don't normally connect to each other, so the last handshake may be old.
+            let contact = self.member.call_peer(*node, Bytes::new(), CONTACT_MAX);
+            if let Err(error) = contact.await {
+                tracing::debug!(%node, %error, "failed to contact a member to learn its release");
+            }
+            let problem = match self.tcp.capabilities_of(*node) {
+                Some(peer) if peer.key_expiry => continue,
+                Some(_) => "runs an earlier release; upgrade it first",
+                None => "is unreachable, and its release is unknown; start or remove it first",
+            };
+            return Err(HostError::Invalid(format!(
+                "{NAME} can't be turned on until all nodes run this release: the node at {} \
+                 {problem}",
+                member.peer.raft
+            )));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ON: &str = r#"{"key_expiry_by_age":true}"#;
+
+    #[test]
+    fn encoding_is_stable() {
+        assert_eq!(switched(b"{}", true).unwrap(), ON);
+        assert_eq!(switched(ON.as_bytes(), false).unwrap(), "{}");
+        let among_others = switched(br#"{"z":1,"a":2}"#, true).unwrap();
+        assert_eq!(among_others, r#"{"z":1,"a":2,"key_expiry_by_age":true}"#);
+    }
+
+    #[test]
+    fn the_setting_keeps_out_the_releases_that_lack_it() {
+        for settings in ["", "{}"] {
+            assert_eq!(check_release("v0.1.6", settings.as_bytes()), Ok(()));
+        }
+        let why = check_release("v0.1.6+rules.9", ON.as_bytes()).unwrap_err();
+        assert!(why.contains(NAME), "{why}");
+        assert_eq!(check_release("v0.1.7+expiry", ON.as_bytes()), Ok(()));
+    }
+}
