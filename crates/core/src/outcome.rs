@@ -1,12 +1,11 @@
 //! Write errors, read errors, and read consistency options.
 
-mod wire;
-
 use crate::{ClusterId, EntryId, LogIndex, NodeId, Retry};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// An error from a write. It is serializable because it is sent between nodes.
+// A new variant needs an encoding in `peers::write_error`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {

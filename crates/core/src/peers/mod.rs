@@ -9,7 +9,7 @@
 //!
 //! | module | responsibility |
 //! | --- | --- |
-//! | `wire`, `node_info`, `change` | message types |
+//! | `wire`, `node_info`, `change`, `write_error` | message types |
 //! | `connections` | outgoing calls to members: queues, links and failures |
 //! | `one_shot` | calls to an address whose node is not known |
 //! | `describe` | human-readable descriptions of messages |
@@ -27,6 +27,7 @@ mod node_info;
 mod one_shot;
 mod successor;
 mod wire;
+mod write_error;
 
 pub(crate) use change::{ChangeError, ChangeRequest, Credentials, HOPS_MAX};
 pub(crate) use connections::limit_response_size;

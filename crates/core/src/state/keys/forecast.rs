@@ -78,7 +78,10 @@ mod tests {
             start in 0..30usize,
             retention_entries in 0..20u64,
             // The age and the size of the expiry that precedes an entry, if one does.
-            expiries in prop::collection::vec(prop::option::weighted(0.2, (0..12u64, 0..9000u64)), 60),
+            expiries in prop::collection::vec(
+                prop::option::weighted(0.2, (0..12u64, 0..9000u64)),
+                60,
+            ),
         ) {
             let limits = KeyLimits { retention_entries, table_bytes: 4000 };
             let mut keys = Keys::default();

@@ -4,8 +4,7 @@
 //! unknown outcome. Releases up to 0.1.6 lack [`WriteError::KeyTableFull`], so it is sent as
 //! [`WriteError::Failed`] with a fixed text, which they show to their clients.
 
-use super::WriteError;
-use crate::{EntryId, NodeId};
+use crate::{EntryId, NodeId, WriteError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
 
@@ -77,7 +76,7 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    /// `peers::wire` checks the other variants.
+    /// `wire` checks the other variants.
     #[test]
     fn encoding_of_the_last_variants_is_stable() {
         let full = b"\x01\x0d\x50the table of idempotency keys is full; see the cluster setting \
