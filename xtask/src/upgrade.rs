@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 /// The commits of the earlier releases.
-const RELEASES: [&str; 5] = ["4d6e96b", "a834171", "a612d3f", "cc58f3e", "8232460"];
+const RELEASES: [&str; 6] = [
+    "4d6e96b", "a834171", "a612d3f", "cc58f3e", "8232460", "43452b6",
+];
 
 /// Runs the tests. `programs` holds the binaries of the first releases in [`RELEASES`], in the same
 /// order; the remaining releases are built.

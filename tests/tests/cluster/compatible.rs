@@ -8,12 +8,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Each release lists the flags that it added.
-const FLAGS: [&str; 5] = [
+const FLAGS: [&str; 6] = [
     include_str!("../../released/4d6e96b/flags.txt"),
     include_str!("../../released/a834171/flags.txt"),
     include_str!("../../released/a612d3f/flags.txt"),
     include_str!("../../released/cc58f3e/flags.txt"),
     include_str!("../../released/8232460/flags.txt"),
+    include_str!("../../released/43452b6/flags.txt"),
 ];
 
 /// Each line is `COMMAND --flag=VALUE`. A flag that takes keywords lists them instead of `VALUE`.
@@ -100,6 +101,11 @@ fn routes_of_8232460_are_compatible() {
         14,
         &[auth],
     );
+}
+
+#[test]
+fn routes_of_43452b6_are_compatible() {
+    replay(include_str!("../../released/43452b6/answers.json"), 4, &[]);
 }
 
 /// Sends the recorded requests to a single node, in their order.

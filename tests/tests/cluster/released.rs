@@ -144,6 +144,10 @@ fn data_directories_of_8232460_keep_their_backup_and_their_feed() {
     assert_backup_and_feed_are_kept("8232460");
 }
 
+fn data_directories_of_43452b6_keep_their_backup_and_their_feed() {
+    assert_backup_and_feed_are_kept("43452b6");
+}
+
 fn assert_backup_and_feed_are_kept(release: &str) {
     let stored = Stored::unpack(release);
     let cluster = stored.start_with_backup();
@@ -164,4 +168,5 @@ test_in_both_modes!(
     data_directories_of_a612d3f_keep_their_backup_and_their_feed,
     data_directories_of_cc58f3e_keep_their_backup_and_their_feed,
     data_directories_of_8232460_keep_their_backup_and_their_feed,
+    data_directories_of_43452b6_keep_their_backup_and_their_feed,
 );

@@ -21,6 +21,7 @@ const SECOND: &str = "SQLREP_TEST_RELEASED_A834171";
 pub(crate) const THIRD: &str = "SQLREP_TEST_RELEASED_A612D3F";
 pub(crate) const FOURTH: &str = "SQLREP_TEST_RELEASED_CC58F3E";
 pub(crate) const FIFTH: &str = "SQLREP_TEST_RELEASED_8232460";
+pub(crate) const SIXTH: &str = "SQLREP_TEST_RELEASED_43452B6";
 
 pub(crate) fn released_program(release: &str) -> std::ffi::OsString {
     std::env::var_os(release)
@@ -238,6 +239,10 @@ fn backup_continues_during_an_upgrade_from_8232460() {
     backup_continues_during_an_upgrade(FIFTH);
 }
 
+fn backup_continues_during_an_upgrade_from_43452b6() {
+    backup_continues_during_an_upgrade(SIXTH);
+}
+
 fn all_nodes_serve_the_same_feed_during_an_upgrade_from_a612d3f() {
     all_nodes_serve_the_same_feed_during_an_upgrade(THIRD);
 }
@@ -248,6 +253,10 @@ fn all_nodes_serve_the_same_feed_during_an_upgrade_from_cc58f3e() {
 
 fn all_nodes_serve_the_same_feed_during_an_upgrade_from_8232460() {
     all_nodes_serve_the_same_feed_during_an_upgrade(FIFTH);
+}
+
+fn all_nodes_serve_the_same_feed_during_an_upgrade_from_43452b6() {
+    all_nodes_serve_the_same_feed_during_an_upgrade(SIXTH);
 }
 
 /// The transaction moves a unique value between rows, so the order of its events matters.
@@ -326,7 +335,11 @@ test_in_both_modes!(
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     backup_continues_during_an_upgrade_from_8232460,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    backup_continues_during_an_upgrade_from_43452b6,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     all_nodes_serve_the_same_feed_during_an_upgrade_from_cc58f3e,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     all_nodes_serve_the_same_feed_during_an_upgrade_from_8232460,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    all_nodes_serve_the_same_feed_during_an_upgrade_from_43452b6,
 );

@@ -57,6 +57,10 @@ fn databases_and_users_of_8232460_open_and_their_encrypted_backup_continues() {
     assert_databases_are_kept("8232460", "2027-01-01T23:08:22Z");
 }
 
+fn databases_and_users_of_43452b6_open_and_their_encrypted_backup_continues() {
+    assert_databases_are_kept("43452b6", "2027-01-04T04:21:59Z");
+}
+
 /// The backup has the database `deleted` as of `time`.
 fn assert_databases_are_kept(release: &str, time: &str) {
     let (directory, recorded) = unpack(&format!("{release}-{}-databases", mode()));
@@ -113,5 +117,6 @@ fn assert_databases_are_kept(release: &str, time: &str) {
 
 test_in_both_modes!(
     databases_of_cc58f3e_open_and_their_encrypted_backup_continues,
-    databases_and_users_of_8232460_open_and_their_encrypted_backup_continues
+    databases_and_users_of_8232460_open_and_their_encrypted_backup_continues,
+    databases_and_users_of_43452b6_open_and_their_encrypted_backup_continues,
 );

@@ -5,7 +5,7 @@ use super::{create, succeed, sum};
 use crate::cluster::Cluster;
 use crate::mode::test_in_both_modes;
 use crate::released::unpack;
-use crate::upgrade::{FIFTH, FOURTH, make_leader, spawn, spawn_released};
+use crate::upgrade::{FIFTH, FOURTH, SIXTH, make_leader, spawn, spawn_released};
 
 fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
     databases_and_their_backup_continue_during_an_upgrade(FOURTH);
@@ -13,6 +13,10 @@ fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
 
 fn databases_and_their_backup_continue_during_an_upgrade_from_8232460() {
     databases_and_their_backup_continue_during_an_upgrade(FIFTH);
+}
+
+fn databases_and_their_backup_continue_during_an_upgrade_from_43452b6() {
+    databases_and_their_backup_continue_during_an_upgrade(SIXTH);
 }
 
 fn databases_and_their_backup_continue_during_an_upgrade(release: &str) {
@@ -63,4 +67,6 @@ test_in_both_modes!(
     databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     databases_and_their_backup_continue_during_an_upgrade_from_8232460,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    databases_and_their_backup_continue_during_an_upgrade_from_43452b6,
 );

@@ -7,7 +7,7 @@ use super::directory::{READ, directory, wait_for_files};
 use super::mounted::metric;
 use crate::cluster::Cluster;
 use crate::command::{binary, run};
-use crate::upgrade::{FIFTH, FOURTH, THIRD, make_leader, released_program};
+use crate::upgrade::{FIFTH, FOURTH, SIXTH, THIRD, make_leader, released_program};
 use crate::waiting::until;
 use serde_json::json;
 use std::ffi::OsStr;
@@ -65,6 +65,12 @@ fn libraries_of_both_releases_write_during_an_upgrade_from_8232460() {
     libraries_of_both_releases_write_during_an_upgrade(FIFTH);
 }
 
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn libraries_of_both_releases_write_during_an_upgrade_from_43452b6() {
+    libraries_of_both_releases_write_during_an_upgrade(SIXTH);
+}
+
 fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
     let (old, new) = (released_program(release), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
@@ -120,6 +126,12 @@ fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_8232460() {
     a_mounted_directory_serves_both_libraries_during_an_upgrade(FIFTH);
 }
 
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_43452b6() {
+    a_mounted_directory_serves_both_libraries_during_an_upgrade(SIXTH);
+}
+
 fn a_mounted_directory_serves_both_libraries_during_an_upgrade(release: &str) {
     let (old, new) = (released_program(release), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page", "--databases"]);
@@ -173,6 +185,18 @@ fn a_mounted_directory_serves_both_libraries_during_an_upgrade(release: &str) {
 #[cfg(target_os = "linux")]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn supervisors_of_both_releases_take_over_during_an_upgrade_from_8232460() {
+    supervisors_of_both_releases_take_over_during_an_upgrade(FIFTH);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn supervisors_of_both_releases_take_over_during_an_upgrade_from_43452b6() {
+    supervisors_of_both_releases_take_over_during_an_upgrade(SIXTH);
+}
+
+#[cfg(target_os = "linux")]
+fn supervisors_of_both_releases_take_over_during_an_upgrade(release: &str) {
     use super::singletons::Supervisor;
     const PROGRAM: &str = "import signal, sqlite3, sys
 db = sqlite3.connect(sys.argv[1], timeout=60)
@@ -180,7 +204,7 @@ db.executescript('INSERT INTO t VALUES (1)')
 print('rows', *db.execute('SELECT count(*) FROM t').fetchone(), flush=True)
 signal.pause()";
 
-    let (old, new) = (released_program(FIFTH), binary().into());
+    let (old, new) = (released_program(release), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
     cluster.wait_until_ready();
@@ -202,7 +226,8 @@ signal.pause()";
             let next = Supervisor::spawn(command, marker.with_extension(format!("{rows}.log")));
             if let Some(_predecessor) = active.take() {
                 next.wait_for("standing by");
-                let expected = match leader <= upgraded {
+                // A leader of release 0.1.5 reports no standbys.
+                let expected = match leader <= upgraded || release != FIFTH {
                     true => format!("standby    web on node {}\n", at + 1),
                     false => "singleton  web runs".to_owned(),
                 };

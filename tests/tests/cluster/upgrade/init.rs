@@ -1,6 +1,6 @@
 //! The files that an earlier `sqlrep init` wrote serve this release's nodes, clients and `init`.
 
-use super::{FIFTH, FOURTH, released_program};
+use super::{FIFTH, FOURTH, SIXTH, released_program};
 use crate::backups::restore;
 use crate::cluster::Cluster;
 use crate::command::{Run, TEST_ENVIRONMENT, binary, run};
@@ -53,6 +53,12 @@ fn the_files_of_cc58f3e_serve_an_upgrade_a_new_machine_and_a_restore() {
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn the_files_of_8232460_serve_an_upgrade_a_new_machine_and_a_restore() {
     the_files_serve_an_upgrade_a_new_machine_and_a_restore(FIFTH);
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn the_files_of_43452b6_serve_an_upgrade_a_new_machine_and_a_restore() {
+    the_files_serve_an_upgrade_a_new_machine_and_a_restore(SIXTH);
 }
 
 fn the_files_serve_an_upgrade_a_new_machine_and_a_restore(release: &str) {
