@@ -91,6 +91,9 @@ pub struct Compactor {
     expiry_interval: Duration,
     /// Time at which the schedule was last evaluated, in milliseconds since 1970.
     tick_ms: i64,
+    /// The value of `tick_ms` before the latest snapshot, until compaction and retention have had a
+    /// turn again.
+    displaced_ms: Option<i64>,
     job: Option<JoinHandle<Finished>>,
     progress: Progress,
     /// The levels that jobs have changed since the start of the latest check.
@@ -125,6 +128,7 @@ impl Compactor {
             levels,
             expiry_interval: EXPIRY_INTERVAL,
             tick_ms: 0,
+            displaced_ms: None,
             job: None,
             progress: Progress::new(),
             changed: BTreeSet::new(),
@@ -286,10 +290,18 @@ impl Compactor {
         if self.is_busy() || !is_due(TICK, last, now_ms) {
             return false;
         }
-        self.tick_ms = now_ms;
-        if is_due(self.levels.snapshot, last, now_ms)
-            && self.needs_snapshot(newest, last, now_ms).await
+        let is_snapshot_due = is_due(self.levels.snapshot, last, now_ms);
+        // If snapshots take their whole interval, the next one is always due. It waits for one job,
+        // or else no file would ever be compacted or deleted.
+        if is_snapshot_due
+            && let Some(since_ms) = self.displaced_ms.take()
+            && self.begin_maintenance(newest, since_ms, now_ms)
         {
+            return false;
+        }
+        self.tick_ms = now_ms;
+        if is_snapshot_due && self.needs_snapshot(newest, last, now_ms).await {
+            self.displaced_ms = Some(last).filter(|last| *last > 0);
             self.pending_snapshot = Some(PendingSnapshot {
                 txid: newest,
                 ended_ms: None,
@@ -300,23 +312,33 @@ impl Compactor {
         if self.needs_snapshot_retry(now_ms).await {
             return true;
         }
-        let due: Vec<Level> = (1..)
-            .zip(&self.levels.merge)
-            .filter(|(_, every)| is_due(**every, last, now_ms))
-            .map(|(level, _)| Level(level))
-            .collect();
-        if last > 0 && (!due.is_empty() || is_due(self.expiry_interval, last, now_ms)) {
-            let (store, levels) = (self.store.clone(), self.levels.clone());
-            self.collect_job();
-            let (progress, observer) = (self.progress.clone(), self.observer.clone());
-            let is_needed = |level: &Level| progress.needs_compaction(*level, newest);
-            if due.iter().any(is_needed) || progress.needs_expiry(newest, now_ms) {
-                let job =
-                    compact_and_expire(store, levels, due, progress, newest, now_ms, observer);
-                self.job = Some(tokio::spawn(job));
-            }
+        let has_passed = |every: &Duration| is_due(*every, last, now_ms);
+        let is_merge_due = self.levels.merge.iter().any(has_passed);
+        if last > 0 && (is_merge_due || has_passed(&self.expiry_interval)) {
+            self.displaced_ms = None;
+            self.begin_maintenance(newest, last, now_ms);
         }
         false
+    }
+
+    /// Starts a job for retention and for the levels that have become due after `last_ms`. Returns
+    /// false if neither has work to do.
+    fn begin_maintenance(&mut self, newest: Txid, last_ms: i64, now_ms: i64) -> bool {
+        let due: Vec<Level> = (1..)
+            .zip(&self.levels.merge)
+            .filter(|(_, every)| is_due(**every, last_ms, now_ms))
+            .map(|(level, _)| Level(level))
+            .collect();
+        let (store, levels) = (self.store.clone(), self.levels.clone());
+        self.collect_job();
+        let (progress, observer) = (self.progress.clone(), self.observer.clone());
+        let is_needed = |level: &Level| progress.needs_compaction(*level, newest);
+        let has_work = due.iter().any(is_needed) || progress.needs_expiry(newest, now_ms);
+        if has_work {
+            let job = compact_and_expire(store, levels, due, progress, newest, now_ms, observer);
+            self.job = Some(tokio::spawn(job));
+        }
+        has_work
     }
 
     /// Returns whether the newest snapshot is older than transaction `newest`. On the first call, a

@@ -105,3 +105,40 @@ async fn the_result_of_each_job_is_reported() {
     ];
     assert_eq!(reports.try_iter().collect::<Vec<_>>(), expected);
 }
+
+/// The next snapshot is always due when one has ended, as with a large database and a slow link.
+#[test]
+fn files_are_compacted_and_expire_although_snapshots_take_their_whole_interval() {
+    run(async {
+        let mut backup = TestBackup::new().await;
+        let levels = Levels {
+            snapshot: Duration::from_secs(60),
+            keep: Duration::from_secs(180),
+            ..Levels::default()
+        };
+        let mut compactor = Compactor::new(backup.store.clone(), levels);
+        let mut snapshots = 0;
+        for minute in 1..=20_u8 {
+            backup.change(1, &[(1, minute)]).await;
+            let now_ms = i64::from(minute) * MINUTE_MS;
+            if compactor
+                .is_time_for_snapshot(Txid(minute.into()), now_ms)
+                .await
+            {
+                backup.snapshot().await;
+                snapshots += 1;
+            }
+            while compactor.is_busy() {
+                tokio::task::yield_now().await;
+            }
+        }
+        let count = async |level| backup.store.list(level).await.unwrap().len();
+        assert!(snapshots >= 10, "{snapshots} snapshots were stored");
+        assert!(count(Level::SNAPSHOTS).await <= 4, "no snapshot expired");
+        assert!(count(Level(1)).await > 0, "nothing was compacted");
+        assert_eq!(
+            backup.restored(Goal::Txid(Txid(20))).await.unwrap().1,
+            backup.states[20]
+        );
+    });
+}
