@@ -136,6 +136,13 @@ impl Liveness {
     }
 }
 
+impl Connection {
+    fn has_callers(&self) -> bool {
+        // This struct and the task have one reference each, and so does every caller.
+        Arc::strong_count(&self.liveness) > 2
+    }
+}
+
 /// The calling side of the client lane.
 pub(crate) struct Connections {
     transport: Arc<dyn Transport>,
@@ -225,6 +232,15 @@ impl Connections {
         };
         drop(held);
         result
+    }
+
+    /// Before the first call to `node`, ends the idle connections to nodes that are no longer
+    /// members. They would otherwise accumulate in a cluster that keeps replacing its members.
+    pub(crate) fn make_room_for(&self, node: NodeId, is_member: impl Fn(NodeId) -> bool) {
+        let mut connections = self.connections.lock();
+        if !connections.contains_key(&node) {
+            connections.retain(|other, connection| is_member(*other) || connection.has_callers());
+        }
     }
 
     /// Returns the queue for calls to `node`. Creates a new connection if the node's address has

@@ -199,6 +199,8 @@ impl<M: StateMachine> Peers<M> {
             return Err(PeerError::Unreachable { node, cause });
         };
         let with_pass = !self.raft.is_voter(self.raft.node()) && self.raft.is_voter(node);
+        let is_member = |other| self.raft.peer(other).is_some();
+        self.connections.make_room_for(node, is_member);
         self.connections
             .call(node, &peer, request, with_pass, deadline, deposed)
             .await

@@ -209,3 +209,24 @@ async fn leader_honors_the_deadline_of_a_forwarded_write() {
     let lines = stuck.cluster.agreed(3).await;
     assert_eq!(lines, ["before", "first", "long"]);
 }
+
+/// An autoscaler replaces read replicas for years, and each has a new ID.
+#[tokio::test(start_paused = true)]
+async fn removed_members_leave_no_tasks_behind() {
+    let mut cluster = Cluster::form(1, Style::Statement).await;
+    let leader = cluster.leader().await.member.clone();
+    let runtime = tokio::runtime::Handle::current().metrics();
+    let mut tasks = Vec::new();
+    for id in 2..8 {
+        cluster.start(id).await;
+        let joined = leader.join(node(id), Cluster::peer(id), false, 30 * SECOND);
+        joined.await.unwrap();
+        let called = leader.call_peer(node(id), request("hello"), SECOND);
+        called.await.unwrap();
+        leader.remove(node(id), 30 * SECOND).await.unwrap();
+        cluster.nodes.pop().unwrap().member.stop().await;
+        tokio::time::sleep(60 * SECOND).await;
+        tasks.push(runtime.num_alive_tasks());
+    }
+    assert_eq!(tasks, [tasks[0]; 6]);
+}
