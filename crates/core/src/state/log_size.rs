@@ -12,8 +12,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Minimum number of bytes between two marks.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// Maximum number of marks, which covers about 16 GiB of log. Older marks are dropped.
+/// Number of marks at which they are thinned out. Until then they cover about 16 GiB of log.
 const MARKS_MAX: usize = 64 << 10;
+
+/// Thinning leaves gaps of up to this fraction of the bytes that follow them. Even 2^64 bytes then
+/// need only a third of [`MARKS_MAX`].
+const THINNING_DIVISOR: u64 = 256;
 
 #[derive(Default)]
 struct State {
@@ -68,9 +72,27 @@ impl State {
             return;
         }
         if self.marks.len() == MARKS_MAX {
-            self.marks.pop_front();
+            self.thin_out();
         }
         self.marks.push_back((entry.id.index, self.total));
+    }
+
+    /// Dropping the oldest marks instead would disable every limit that reaches beyond them.
+    fn thin_out(&mut self) {
+        let mut kept = VecDeque::<(LogIndex, u64)>::new();
+        let mut marks = self.marks.iter().peekable();
+        while let Some(mark) = marks.next() {
+            let is_needed = match (kept.back(), marks.peek()) {
+                (Some(before), Some(after)) => {
+                    after.1 - before.1 > (self.total - after.1) / THINNING_DIVISOR
+                }
+                _ => true,
+            };
+            if is_needed {
+                kept.push_back(*mark);
+            }
+        }
+        self.marks = kept;
     }
 }
 
@@ -102,5 +124,25 @@ mod tests {
         assert_eq!(older(2 * step + 1), Some(4));
         tail.appended(&[entry(3, 1)]);
         assert_eq!(older(1), Some(2), "entries 3 to 7 were truncated");
+    }
+
+    #[test]
+    fn a_limit_beyond_the_marks_still_locates_its_entries() {
+        let sizes = LogSize::default();
+        let mut entry = entry(0, 256 << 10);
+        let last = 4 * MARKS_MAX as u64;
+        for index in 0..=last {
+            entry.id.index = LogIndex(index);
+            sizes.appended(std::slice::from_ref(&entry));
+        }
+        assert!(sizes.state().marks.len() <= MARKS_MAX);
+        for entries in [1, 1000, last / 2, last - 1000] {
+            let older = sizes.older_than(entries * STEP_BYTES);
+            let kept = last - older.expect("the log exceeds this limit").0;
+            assert!(
+                (entries..=entries + entries / 100).contains(&kept),
+                "{kept} for {entries}"
+            );
+        }
     }
 }
