@@ -220,7 +220,7 @@ impl Client {
             (response, _) => return Err(self.failure(response)),
         };
         crate::markers::refresh_level(&mut self.marker);
-        let joined = link.join_board(&self.marker.socket, &welcome, self.database);
+        let joined = link.join_board(&self.marker.socket, &welcome, &self.database);
         if self.is_in_transaction {
             link.activate();
         }

@@ -164,7 +164,7 @@ impl Link {
         &mut self,
         socket: &Path,
         welcome: &Welcome,
-        database: DatabaseId,
+        database: &DatabaseId,
     ) -> io::Result<()> {
         let cache = self.socket.get_mut().cache.take();
         if cache.is_none() {

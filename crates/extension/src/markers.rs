@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{env, fs, io};
 
+use sqlrep_pages_wire::directory::MARKER;
 use sqlrep_pages_wire::{Level, MARKER_BYTES_MAX, Marker};
 
 use crate::error::{Error, Result};
@@ -185,8 +186,15 @@ impl OpenMarker {
 
 impl Drop for OpenMarker {
     fn drop(&mut self) {
-        if let Some(open) = process::lock().markers.get_mut(&self.0) {
-            *open -= 1;
+        let markers = &mut process::lock().markers;
+        let Some(open) = markers.get_mut(&self.0) else {
+            return;
+        };
+        *open -= 1;
+        // A mounted directory protects all its names, of which a program may use ever new ones.
+        let directory = self.0.with_file_name(MARKER);
+        if *open == 0 && directory != self.0 && markers.contains_key(&directory) {
+            markers.remove(&self.0);
         }
     }
 }
@@ -199,4 +207,27 @@ pub(crate) fn is_journal(path: &Path) -> bool {
     database
         .map(OsStr::from_bytes)
         .is_some_and(|database| process::lock().markers.get(Path::new(database)) > Some(&0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_file_is_forgotten_only_in_a_mounted_directory() {
+        let is_known = |path: &Path| process::lock().markers.contains_key(path);
+        let file = Path::new("/mounted/a.db");
+        process::lock()
+            .markers
+            .insert(file.with_file_name(MARKER), 0);
+        let first = OpenMarker::new(file);
+        drop(OpenMarker::new(file));
+        assert!(is_journal(Path::new("/mounted/a.db-wal")));
+        drop(first);
+        assert!(!is_known(file));
+
+        let marker = Path::new("/plain/a.db");
+        drop(OpenMarker::new(marker));
+        assert!(is_known(marker));
+    }
 }

@@ -23,14 +23,15 @@ pub(crate) struct Database {
     pub shared_cache: Option<Arc<SharedCache>>,
     /// Whether the mount is in WAL mode, if this process has failed to store that.
     pub unstored_wal_mode: Option<bool>,
+    is_in_directory: bool,
 }
 
 pub(crate) struct Process {
     databases: Vec<Database>,
-    /// The indexes of `databases`, by the [stems](stem) of their paths.
-    by_stem: BTreeMap<PathBuf, usize>,
+    /// The `databases`, by the [stems](stem) of their paths.
+    by_stem: BTreeMap<PathBuf, DatabaseId>,
     /// The databases of mounted directories that were opened last, which keep their caches.
-    recent: VecDeque<usize>,
+    recent: VecDeque<DatabaseId>,
     /// The directories of ordinary databases, each with the marker that it contains.
     pub directories: BTreeMap<PathBuf, Option<PathBuf>>,
     /// The warnings that have been printed.
@@ -39,7 +40,8 @@ pub(crate) struct Process {
     pub watches: BTreeMap<usize, usize>,
     /// The open sockets.
     pub sockets: Vec<RawFd>,
-    /// Each path that was opened as a marker, and its number of open connections.
+    /// Each path that was opened as a marker, and its number of open connections. The files of a
+    /// mounted directory are listed only while they are open.
     pub markers: BTreeMap<PathBuf, usize>,
 }
 
@@ -82,33 +84,58 @@ pub(crate) fn stem(marker: &Marker) -> PathBuf {
     }
 }
 
-/// A reference to a [`Database`].
-#[derive(Clone, Copy)]
-pub(crate) struct DatabaseId(usize);
+impl Process {
+    /// Adds a database. It takes the place of an unused one of a mounted directory, because a
+    /// program may open ever new names there.
+    fn add(&mut self, stem: PathBuf, is_in_directory: bool) -> DatabaseId {
+        let is_unused = |_: &PathBuf, id: &mut DatabaseId| {
+            let database = &self.databases[*id.0];
+            Arc::strong_count(&id.0) == 1
+                && database.is_in_directory
+                && database.unstored_wal_mode.is_none()
+        };
+        let unused = self.by_stem.extract_if(.., is_unused).next();
+        let id = unused.map(|(_, id)| id).unwrap_or_else(|| {
+            self.databases.push(Database::default());
+            DatabaseId(Arc::new(self.databases.len() - 1))
+        });
+        self.databases[*id.0] = Database {
+            is_in_directory,
+            ..Database::default()
+        };
+        self.by_stem.insert(stem, id.clone());
+        id
+    }
+}
+
+/// A reference to a [`Database`], which keeps its index from being reused.
+#[derive(Clone)]
+pub(crate) struct DatabaseId(Arc<usize>);
 
 impl DatabaseId {
     pub(crate) fn of(marker: &Marker) -> Self {
         let process = &mut *lock();
-        let index = *process.by_stem.entry(stem(marker)).or_insert_with(|| {
-            process.databases.push(Database::default());
-            process.databases.len() - 1
-        });
+        let stem = stem(marker);
+        let id = match process.by_stem.get(&stem) {
+            Some(id) => id.clone(),
+            None => process.add(stem, directory::is_file(marker)),
+        };
         let mut cache_bytes = (marker.cache_mib as usize).saturating_mul(1 << 20);
         if directory::is_file(marker) {
             cache_bytes /= directory::CACHES;
-            process.recent.retain(|recent| *recent != index);
-            process.recent.push_front(index);
+            process.recent.retain(|recent| recent.0 != id.0);
+            process.recent.push_front(id.clone());
             if let Some(oldest) = process.recent.remove(directory::CACHES) {
-                process.databases[oldest].cache.clear();
+                process.databases[*oldest.0].cache.clear();
             }
         }
-        process.databases[index].cache.set_limit(cache_bytes);
-        Self(index)
+        process.databases[*id.0].cache.set_limit(cache_bytes);
+        id
     }
 
     /// Calls `action` while holding the process's lock.
-    pub(crate) fn with<T>(self, action: impl FnOnce(&mut Database) -> T) -> T {
-        action(&mut lock().databases[self.0])
+    pub(crate) fn with<T>(&self, action: impl FnOnce(&mut Database) -> T) -> T {
+        action(&mut lock().databases[*self.0])
     }
 }
 
@@ -142,5 +169,38 @@ pub(crate) fn after_fork_in_child(close: impl FnMut(RawFd)) {
     FORKS.fetch_add(1, Ordering::Relaxed);
     if let Some(mut process) = FORKING.take() {
         process.sockets.drain(..).for_each(close);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_pages_wire::directory::MARKER;
+    use std::path::Path;
+
+    fn marker(directory: &str, name: usize) -> Marker {
+        let directory = Path::new(directory);
+        let mut marker = Marker::new(directory.join(MARKER), directory.join("socket"));
+        marker.database = name.to_string();
+        marker
+    }
+
+    #[test]
+    fn closed_databases_of_a_directory_are_forgotten() {
+        let of = |name| DatabaseId::of(&marker("/forgotten", name));
+        let open = of(0);
+        of(1).with(|database| database.unstored_wal_mode = Some(true));
+        let before = lock().databases.len();
+        for name in 2..1000 {
+            let other = of(name);
+            assert_ne!(other.0, open.0);
+            assert_eq!(other.with(|database| database.unstored_wal_mode), None);
+        }
+        assert!(lock().databases.len() <= before + directory::CACHES + 1);
+        assert_eq!(of(0).0, open.0);
+        assert_eq!(
+            of(1).with(|database| database.unstored_wal_mode),
+            Some(true)
+        );
     }
 }
