@@ -44,7 +44,7 @@ pub(crate) fn restore(destination: &Path, options: &[&str]) -> (TempDir, PathBuf
     (temp_dir, to)
 }
 
-fn ids(database: &Path) -> BTreeSet<u64> {
+pub(crate) fn ids(database: &Path) -> BTreeSet<u64> {
     let database = Connection::open(database).unwrap();
     let mut ids = database.prepare("SELECT id FROM ledger").unwrap();
     let ids = ids.query_map([], |row| row.get::<_, i64>(0)).unwrap();

@@ -20,6 +20,23 @@ pub(crate) enum Outcome {
     Unknown(String),
 }
 
+impl Outcome {
+    fn of(response: Result<(u16, Value), String>) -> Self {
+        match response {
+            Err(error) if error.contains("refused") => Self::Rejected(error),
+            Err(error) => Self::Unknown(error),
+            Ok((200, response)) if !response["error"].is_null() => {
+                Self::Unknown(response["error"].to_string())
+            }
+            Ok((200, response)) if !response["results"][0]["error"].is_null() => {
+                Self::Rejected(response["results"][0]["error"].to_string())
+            }
+            Ok((200, _)) => Self::Committed,
+            Ok((_, response)) => Self::Rejected(response.to_string()),
+        }
+    }
+}
+
 /// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Response {
@@ -190,24 +207,27 @@ impl Client {
         serde_json::from_str(&text).unwrap()
     }
 
+    /// Returns the value of the metric `sqlrep_NAME`, which must be an integer.
+    pub(crate) fn metric(&self, name: &str) -> u64 {
+        let (_, text) = self.get("/metrics").unwrap();
+        let prefix = format!("sqlrep_{name} ");
+        let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
+        value.unwrap().parse().unwrap()
+    }
+
     /// Executes one write and classifies the response.
     pub(crate) fn execute(&self, sql: &str) -> Outcome {
         self.write("/db/execute", &json!([sql]))
     }
 
     pub(crate) fn write(&self, path: &str, body: &Value) -> Outcome {
-        match self.post(path, body) {
-            Err(error) if error.contains("refused") => Outcome::Rejected(error),
-            Err(error) => Outcome::Unknown(error),
-            Ok((200, response)) if !response["error"].is_null() => {
-                Outcome::Unknown(response["error"].to_string())
-            }
-            Ok((200, response)) if !response["results"][0]["error"].is_null() => {
-                Outcome::Rejected(response["results"][0]["error"].to_string())
-            }
-            Ok((200, _)) => Outcome::Committed,
-            Ok((_, response)) => Outcome::Rejected(response.to_string()),
-        }
+        Outcome::of(self.post(path, body))
+    }
+
+    /// Like [`write`](Self::write) to `/db/execute`, with an idempotency key.
+    pub(crate) fn write_with_key(&self, key: &str, body: &Value) -> Outcome {
+        let response = self.send_with_key(key, &body.to_string());
+        Outcome::of(response.map(|response| (response.status, response.json())))
     }
 
     /// Executes a write that must succeed. Retries if the write was rejected because of a leader

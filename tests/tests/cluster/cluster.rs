@@ -14,6 +14,7 @@ pub(crate) struct Cluster {
     temp_dir: TempDir,
     /// Flags that are passed to every node.
     flags: Vec<String>,
+    pub(crate) is_aged: bool,
 }
 
 impl Cluster {
@@ -39,7 +40,24 @@ impl Cluster {
                 .chain(databases)
                 .map(|&flag| flag.to_owned())
                 .collect(),
+            is_aged: false,
         }
+    }
+
+    /// Gives nodes that haven't started yet such small limits that they purge their logs, begin new
+    /// segments, spill pages, and evict keys and events all the time. A node that was down for a
+    /// moment then often needs a snapshot.
+    pub(crate) fn aged(mut self) -> Self {
+        self.nodes.iter_mut().for_each(NodeProcess::age);
+        self.is_aged = true;
+        self
+    }
+
+    /// Like [`start`](Self::start), for an [aged](Self::aged) cluster.
+    pub(crate) fn start_aged(size: usize) -> Self {
+        let mut cluster = Self::new(size).aged();
+        cluster.start_all();
+        cluster
     }
 
     /// Starts `size` initial members and waits until all are ready.
@@ -102,7 +120,11 @@ impl Cluster {
     /// Creates an additional node with its own directory and ports, without starting it.
     pub(crate) fn new_node(&self, id: u64) -> NodeProcess {
         let addresses = free_addresses(2);
-        NodeProcess::new(id, self.temp_dir.path(), &addresses[0], &addresses[1])
+        let mut node = NodeProcess::new(id, self.temp_dir.path(), &addresses[0], &addresses[1]);
+        if self.is_aged {
+            node.age();
+        }
+        node
     }
 
     /// Waits until a running node reports that it is the leader, and returns its index in `nodes`.

@@ -8,7 +8,7 @@ use crate::trap::{Trap, is_trapped};
 use crate::waiting::until;
 
 fn cluster() -> Cluster {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_aged(3);
     cluster.nodes[1].execute_ok("CREATE TABLE ledger (id INTEGER)");
     cluster
 }
@@ -156,7 +156,9 @@ fn kill_during_replay(cluster: &mut Cluster, victim: usize) -> bool {
 
 /// Interrupts the replay of a former leader, and then that of a former follower.
 fn cluster_survives_kills_during_log_replay() {
-    let mut cluster = cluster();
+    // The checkpoints of an aged cluster would leave too little to replay.
+    let mut cluster = Cluster::start(3);
+    cluster.nodes[1].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     for distance in [0, 1] {
         until("a replay is interrupted", || {

@@ -110,7 +110,9 @@ fn check(cluster: &Cluster, last: u64) {
 /// once, while leaders are killed, paused and restarted. Afterwards, the keys are still recognized
 /// through every node.
 fn retries_with_a_key_write_exactly_once_despite_failover() {
-    let mut cluster = Cluster::start(3);
+    let all_keys = ["--key-retention-entries=1000000", "--key-table-bytes=64MiB"];
+    let mut cluster = Cluster::with_flags(3, &all_keys).aged();
+    cluster.start_all();
     cluster.nodes[1].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = RetryingWriters::start(&cluster);
     for round in 0..4 {

@@ -59,9 +59,20 @@ impl Load {
         let clients: Vec<Client> = nodes
             .map(|node| node.client.with_timeout(WRITE_TIMEOUT))
             .collect();
+        let write = match cluster.is_aged {
+            true => write_with_ballast,
+            false => write,
+        };
         let writers = writers(clients.len(), &stop, {
             let (outcomes, acknowledged) = (Arc::clone(&outcomes), acknowledged.clone());
-            move |from, id| record(&outcomes, &acknowledged, id, write(&clients[from], id))
+            move |from, id| {
+                let outcome = write(&clients[from], id);
+                if matches!(outcome, Outcome::Rejected(_)) {
+                    // The node is down or there is no leader. Pause to avoid a busy loop.
+                    pause();
+                }
+                record(&outcomes, &acknowledged, id, outcome);
+            }
         });
         Self {
             stop,
@@ -109,12 +120,27 @@ fn record(outcomes: &Mutex<Outcomes>, acknowledged: &AtomicU64, id: u64, outcome
 
 fn write(client: &Client, id: u64) -> Outcome {
     let body = serde_json::json!([["INSERT INTO ledger (id) VALUES (?)", id]]);
-    let outcome = client.write("/db/execute", &body);
-    if matches!(outcome, Outcome::Rejected(_)) {
-        // The node is down or there is no leader. Pause to avoid a busy loop.
-        pause();
+    client.write("/db/execute", &body)
+}
+
+/// Like [`write`], but also fills the log and the feed with a large row. Every second write has an
+/// idempotency key.
+fn write_with_ballast(client: &Client, id: u64) -> Outcome {
+    let body = serde_json::json!([
+        ["INSERT INTO ledger (id) VALUES (?)", id],
+        "CREATE TABLE IF NOT EXISTS ballast (id INTEGER PRIMARY KEY, text)",
+        [
+            "REPLACE INTO ballast VALUES (?, ?)",
+            id % 64,
+            random_text(id, 2000)
+        ],
+        // A key is stored with its response, which this statement's error makes large.
+        format!("DELETE FROM {}", "missing".repeat(100)),
+    ]);
+    match id.is_multiple_of(2) {
+        true => client.write_with_key(&format!("load {id}"), &body),
+        false => client.write("/db/execute", &body),
     }
-    outcome
 }
 
 /// Generates `bytes` bytes of text that compresses poorly. Each seed gives a different text.

@@ -7,6 +7,7 @@
 mod activity;
 mod address_changes;
 mod admission;
+mod aging;
 mod backups;
 mod bench;
 mod change_stream;

@@ -11,7 +11,7 @@ use serde_json::json;
 /// empty disk, and later on the disk that it has initialized.
 #[test]
 fn node_rejoins_with_the_same_command_after_disk_loss() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_aged(3);
     cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     for lost in [cluster.leader(), 0, 1, 2] {
@@ -36,7 +36,7 @@ fn node_rejoins_with_the_same_command_after_disk_loss() {
 
 #[test]
 fn voter_and_learner_join_under_load() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_aged(3);
     cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     until("some writes are acknowledged", || {

@@ -1,5 +1,6 @@
 //! A node under test: a `sqlrep-launcher` process together with its client and its captured log.
 
+use crate::aging::{Checkpoints, SMALL_LIMITS};
 use crate::client::Client;
 use crate::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::exits::{self, Watched};
@@ -22,6 +23,7 @@ pub(crate) struct NodeProcess {
     /// Additional environment variables for every start.
     pub(crate) environment: Vec<(&'static str, OsString)>,
     process: Option<Arc<Watched>>,
+    checkpoints: Option<Checkpoints>,
 }
 
 /// Reserves `count` loopback addresses until the test process exits.
@@ -39,7 +41,15 @@ impl NodeProcess {
             raft: raft.to_owned(),
             environment: Vec::new(),
             process: None,
+            checkpoints: None,
         }
+    }
+
+    /// See [`Cluster::aged`](crate::cluster::Cluster::aged).
+    pub(crate) fn age(&mut self) {
+        let limits = SMALL_LIMITS.map(|(name, value)| (name, value.into()));
+        self.environment.extend(limits);
+        self.checkpoints = Some(Checkpoints::start(&self.client));
     }
 
     /// Returns the command that starts the node, with the additional flags `more`.

@@ -89,7 +89,8 @@ impl Hold {
     /// Makes holds possible in a cluster that hasn't been started yet.
     pub(crate) fn install(cluster: &mut Cluster) {
         for node in &mut cluster.nodes {
-            node.environment = Trap::Append.environment(node);
+            let trap = Trap::Append.environment(node);
+            node.environment.extend(trap);
         }
     }
 

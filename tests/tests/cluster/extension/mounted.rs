@@ -8,10 +8,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
 pub(super) fn metric(node: &NodeProcess, name: &str) -> u64 {
-    let (_, text) = node.get("/metrics").unwrap();
-    let prefix = format!("sqlrep_{name} ");
-    let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
-    value.unwrap().parse().unwrap()
+    node.metric(name)
 }
 
 /// A cluster in page mode. It dereferences to its [`Cluster`].
@@ -24,9 +21,9 @@ impl Mounted {
         Self::mount(Cluster::with_flags(3, &flags))
     }
 
-    /// Starts three nodes on which a [`Hold`] is possible, and waits until all are ready.
+    /// Starts three aged nodes on which a [`Hold`] is possible, and waits until all are ready.
     pub(super) fn start_with_traps() -> Self {
-        let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
+        let mut cluster = Cluster::with_flags(3, &["--mode=page"]).aged();
         Hold::install(&mut cluster);
         Self::mount(cluster)
     }
