@@ -112,4 +112,20 @@ mod tests {
         assert_eq!(decode(b"[[26,90000,5]]"), Some(steps));
         assert_eq!(decode(b""), None);
     }
+
+    #[tokio::test]
+    async fn a_full_note_drops_its_oldest_step() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = crate::store::DirectoryStore::new(directory.path().to_owned());
+        let step = |last| ClockStep {
+            last: Txid(last),
+            from_ms: 90_000,
+            to_ms: 5,
+        };
+        let steps = Vec::from_iter((0..=STEPS_MAX as u64).map(step));
+        let full = encode(&steps[..STEPS_MAX]);
+        store.set_note(NOTE, Some(full.into())).await.unwrap();
+        steps[STEPS_MAX].record(&store).await.unwrap();
+        assert_eq!(ClockStep::read(&store).await.unwrap(), steps[1..]);
+    }
 }

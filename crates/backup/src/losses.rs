@@ -87,3 +87,20 @@ pub async fn record(store: &dyn Store, kept: Txid, last: Txid) -> Result<(), Bac
     let text = serde_json::json!(losses).to_string();
     store.set_note(NOTE, Some(text.into())).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::DirectoryStore;
+
+    #[tokio::test]
+    async fn a_full_note_drops_its_oldest_losses() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = DirectoryStore::new(directory.path().to_owned());
+        let full = serde_json::json!(Vec::from_iter(1..=LOSSES_MAX)).to_string();
+        store.set_note(NOTE, Some(full.into())).await.unwrap();
+        record(&store, Txid(5000), Txid(6000)).await.unwrap();
+        let expected = (3..=LOSSES_MAX as u64).chain([5001, 6000]).collect();
+        assert_eq!(read(&store).await.unwrap(), expected);
+    }
+}

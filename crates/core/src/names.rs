@@ -74,9 +74,7 @@ impl NodeId {
         }
         // Ignore poisoning: no code under this lock can panic in the middle of an update.
         let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
-        if registry.len() < NAMES_MAX {
-            registry.entry(id).or_insert_with(|| text.into());
-        }
+        register(&mut registry, id, text);
         Ok(id)
     }
 
@@ -85,6 +83,12 @@ impl NodeId {
     pub fn text(self) -> Option<Arc<str>> {
         let registry = REGISTRY.read().unwrap_or_else(PoisonError::into_inner);
         registry.get(&self.name()).cloned()
+    }
+}
+
+fn register(registry: &mut BTreeMap<NodeId, Arc<str>>, id: NodeId, name: &str) {
+    if registry.len() < NAMES_MAX {
+        registry.entry(id).or_insert_with(|| name.into());
     }
 }
 
@@ -189,5 +193,19 @@ mod tests {
         let broken = peer("%ff@b:22");
         let read: Peer = codec::decode(&codec::encode(&broken)).unwrap();
         assert_eq!(read.http_address(), "b:22");
+    }
+
+    #[test]
+    fn a_full_registry_keeps_its_names_and_leaves_new_nodes_their_numbers() {
+        let mut registry = BTreeMap::new();
+        let id = |number: usize| NodeId::from_name(&format!("replica-{number}")).unwrap();
+        for number in 0..=NAMES_MAX {
+            register(&mut registry, id(number), &format!("replica-{number}"));
+        }
+        assert_eq!(&*registry[&id(0)], "replica-0");
+        assert_eq!(registry.get(&id(NAMES_MAX)), None);
+        // A command can name the node by that number.
+        let number = id(NAMES_MAX).get().to_string();
+        assert_eq!(NodeId::named(&number), Ok(id(NAMES_MAX)));
     }
 }

@@ -39,3 +39,18 @@ pub(crate) fn print_once(message: &str) -> bool {
     }
     is_new
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_still_takes_new_warnings() {
+        process::lock().warnings = (0..REMEMBERED_MAX)
+            .map(|number| number.to_string())
+            .collect();
+        assert!(print_once("new"));
+        assert!(!print_once("new"));
+        assert!(process::lock().warnings.len() < REMEMBERED_MAX);
+    }
+}

@@ -140,4 +140,15 @@ mod tests {
         assert_eq!(resolve(&names, Kind::Link), Node::File(view, Kind::Link));
         assert_eq!(names.resolve(Node::Views, "1-backup"), None);
     }
+
+    #[test]
+    fn the_oldest_unopened_names_are_forgotten() {
+        let mut names = Names::new();
+        let views = Vec::from_iter((0..=FRESH_MAX).map(|_| names.issue(0)));
+        assert_eq!(names.fresh.len(), FRESH_MAX);
+        assert!(names.claim(views[FRESH_MAX]));
+        // A program that has remembered the name gets a link to a new one.
+        let oldest = names.resolve(Node::Views, &file_name(views[0], Kind::Database));
+        assert_eq!(oldest, Some(Node::File(views[0], Kind::Link)));
+    }
 }

@@ -90,4 +90,13 @@ mod tests {
             ClusterId(0)
         );
     }
+
+    #[test]
+    fn a_survivor_knows_its_ancestor_when_the_generation_wraps() {
+        let last = Lineage::new_cluster(0xff << GENERATION_SHIFT);
+        let survivor = Lineage(Lineage(last).new_survivor(0));
+        assert_eq!(survivor.generation(), 0);
+        assert!(survivor.is_survivor_of(last));
+        assert!(!Lineage(last).is_survivor_of(survivor.0));
+    }
 }

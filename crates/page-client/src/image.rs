@@ -90,7 +90,7 @@ impl Image {
             bytes: sqlite.serialize(MAIN_DB)?.to_vec(),
         };
         // The change counter advances once per transaction, however many SQLite has run.
-        let counter = u32_at(&self.bytes, CHANGE_COUNTER) + 1;
+        let counter = u32_at(&self.bytes, CHANGE_COUNTER).wrapping_add(1);
         set_u32(&mut after.bytes, CHANGE_COUNTER, counter);
         set_u32(&mut after.bytes, VERSION_VALID_FOR, counter);
         let (mut change, mut before) = (Change::default(), self.pages());

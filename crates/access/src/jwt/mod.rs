@@ -214,3 +214,34 @@ impl KeySet {
         Ok(decoded.ok_or(JwtRejection::Invalid)?.claims)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use ring::signature::{Ed25519KeyPair, KeyPair};
+    use sqlrep_env::SimulatedClock;
+
+    #[test]
+    fn a_full_cache_makes_room_for_the_next_token() {
+        let issuer = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
+        let sign = |claims: &str| {
+            let message = [r#"{"alg":"EdDSA"}"#, claims].map(|part| URL_SAFE_NO_PAD.encode(part));
+            let message = message.join(".");
+            let signature = URL_SAFE_NO_PAD.encode(issuer.sign(message.as_bytes()));
+            format!("{message}.{signature}")
+        };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, URL_SAFE_NO_PAD.encode(issuer.public_key())).unwrap();
+        let keys = JwtKeys::read(file.path(), Arc::new(SimulatedClock::counting())).unwrap();
+        let keys = keys.keys.get();
+        let claims = keys.claims(&sign("{}")).unwrap();
+        let others =
+            (1..CACHED_TOKENS_MAX).map(|number| (number.to_string().into(), claims.clone()));
+        keys.verified().extend(others);
+        assert!(keys.claims(&sign(r#"{"a":"ro"}"#)).is_ok());
+        assert_eq!(keys.verified().len(), 1);
+        assert!(keys.claims(&sign("{}")).is_ok());
+    }
+}

@@ -269,7 +269,7 @@ impl UserTable {
             .map(|(name, _)| name.as_str())
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let entries: Vec<Entry> = serde_json::from_str(text).map_err(|error| {
             format!(
                 "line {}, column {}: invalid users file: {}; expected a list such as \

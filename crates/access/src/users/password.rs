@@ -144,3 +144,25 @@ async fn verify_hash(stored: &str, password: &str) -> bool {
     let result = tokio::task::spawn_blocking(verify).await;
     result.unwrap_or(false)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_env::SimulatedEntropy;
+
+    #[tokio::test]
+    async fn a_full_cache_makes_room_for_the_next_user() {
+        let entropy = SimulatedEntropy::new(1);
+        let checker = PasswordChecker::new(&entropy);
+        let tag = hmac::sign(&checker.key, b"");
+        *checker.cache() = (0..CACHED_MAX)
+            .map(|user| (user.to_string(), tag))
+            .collect();
+        let (password, hash) = generate_password(&entropy);
+        let users = serde_json::json!([{"username": "ann", "password": hash, "perms": ["all"]}]);
+        let table = UserTable::parse(&users.to_string()).unwrap();
+        assert!(checker.verify(&table, "ann", &password).await);
+        assert!(!checker.verify(&table, "ann", "wrong").await);
+        assert_eq!(Vec::from_iter(checker.cache().keys()), ["ann"]);
+    }
+}

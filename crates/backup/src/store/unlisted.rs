@@ -39,3 +39,21 @@ impl Unlisted {
         paths.cloned().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_table_drains() {
+        let unlisted = Unlisted::default();
+        for number in 0..=OBJECTS_MAX {
+            unlisted.add(format!("old/{number}").into());
+        }
+        assert_eq!(unlisted.below(&"old".into()).len(), OBJECTS_MAX);
+        tokio::time::advance(2 * LAG_MAX).await;
+        assert_eq!(unlisted.below(&"old".into()), []);
+        unlisted.add("new/1".into());
+        assert_eq!(unlisted.below(&"new".into()), ["new/1".into()]);
+    }
+}

@@ -318,3 +318,24 @@ impl State {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_lost_ranges_become_holes_again() {
+        let mut state = State {
+            head: 10_000,
+            ..State::default()
+        };
+        let last = 2 * LOST_RANGES_MAX as u64;
+        for after in (0..=last).step_by(2) {
+            state.mark_lost(after, after + 1);
+        }
+        let lost = Vec::from_iter(state.missing(0).filter(|(_, _, is_lost)| *is_lost));
+        assert_eq!(lost.len(), LOST_RANGES_MAX);
+        assert_eq!(lost.last(), Some(&(last, last + 1, true)));
+        assert_eq!(state.missing(0).next(), Some((0, 2, false)));
+    }
+}

@@ -186,4 +186,15 @@ mod tests {
         assert_ne!(address("2001:db8::1"), address("2001:db8:1::1"));
         assert_eq!(address("::ffff:10.0.0.1"), ONE);
     }
+
+    #[test]
+    fn idle_addresses_are_forgotten_and_connected_ones_keep_their_count() {
+        let limiter = ClientLimiter::new(CallerLimits::default(), 2, 100);
+        let _connected = limiter.admit(ONE).unwrap();
+        for number in 0..3 * u32::try_from(IDLE_MAX).unwrap() {
+            assert!(limiter.admit(Ipv4Addr::from_bits(number).into()).is_some());
+            assert!(limiter.addresses().len() <= IDLE_MAX + 1);
+        }
+        assert!(limiter.admit(ONE).is_none());
+    }
 }

@@ -327,3 +327,20 @@ impl Drop for Tracked<'_> {
         self.end("abandoned", Self::record_failure);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_env::SimulatedClock;
+
+    #[test]
+    fn the_oldest_abandoned_sessions_are_forgotten() {
+        let tracker = Tracker::new(NodeId::MAX, Arc::new(SimulatedClock::counting()), None);
+        let session = |number: usize| SessionId::new(NodeId::MAX, number as u128);
+        for number in 0..=SESSIONS_MAX {
+            tracker.track_control(None, "BEGIN").opened(session(number));
+        }
+        let sessions = &tracker.state().sessions;
+        assert!(sessions.keys().copied().eq((1..=SESSIONS_MAX).map(session)));
+    }
+}

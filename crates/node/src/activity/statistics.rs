@@ -175,4 +175,21 @@ mod tests {
         assert_eq!(statistics.databases[&None]["expensive"].calls, 2);
         assert!(!statistics.read(None, true).is_empty() && statistics.read(None, false).is_empty());
     }
+
+    #[test]
+    fn sums_of_dropped_statements_are_bounded_too() {
+        let mut statistics = Statistics::default();
+        let last = 5 * STATEMENTS_MAX as u64;
+        for number in 0..=last {
+            let totals = StatementTotals {
+                calls: 1,
+                total: Duration::from_millis(number),
+                ..StatementTotals::default()
+            };
+            statistics.add(&None, &number.to_string(), &totals);
+        }
+        let all = statistics.read(Some(Grouping::Statement), false);
+        assert!(all.len() <= 2 * STATEMENTS_MAX);
+        assert!(all.iter().any(|(text, _)| *text == last.to_string()));
+    }
 }

@@ -247,3 +247,37 @@ impl History for TenantView {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_store::{Checksum, Metadata, PageCount, Position, Version};
+
+    fn end(index: u64) -> EntryEnd {
+        EntryEnd {
+            position: Some(Position { term: 1, index }),
+            version: Version(index),
+            pages: PageCount(1),
+            checksum: Checksum(index),
+            side: Metadata::default(),
+            anchor: true,
+        }
+    }
+
+    #[test]
+    fn a_long_outage_keeps_the_oldest_states_and_the_newest() {
+        let observer = Observer::default();
+        let id = DatabaseId(1);
+        let last = CHECKSUMS_MAX as u64 + 1000;
+        let pages = [PageNumber::new(1).unwrap()];
+        for index in 1..=last {
+            observer.changed(id, &end(index - 1), &end(index), &pages);
+        }
+        let records = observer.lock();
+        let record = &records.by_id[&id];
+        assert_eq!(record.states.len(), CHECKSUMS_MAX + 1);
+        assert_eq!(record.states.front(), Some(&(0, 0)));
+        assert_eq!(record.states.back(), Some(&(last, last)));
+        assert_eq!(record.changes.since(0), Some([1].into()));
+    }
+}

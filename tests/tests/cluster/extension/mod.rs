@@ -4,6 +4,7 @@
 #[path = "../../../../crates/extension/tests/extension/application.rs"]
 mod application;
 mod chains;
+mod change_counter;
 mod compatibility;
 mod copies;
 mod directory;

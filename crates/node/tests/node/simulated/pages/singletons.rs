@@ -431,7 +431,31 @@ fn a_large_commit_of_a_deposed_leader_does_not_follow_the_successor() {
     assert_eq!((failure.is_some(), rows), (true, 0));
 }
 
+/// Jobs with ever new names, whose supervisors were killed, must not use up the names for good.
+fn dead_singletons_make_room_for_new_ones() {
+    simulated(async || {
+        let (nodes, leader, _) = start(&mut World::new(1)).await;
+        let service = mount(&nodes[leader], |_| {});
+        let acquire = |holder: u64| {
+            let request = Request {
+                name: format!("job-{holder}"),
+                holder,
+                action: ACQUIRE,
+            };
+            supervise(stream(&service), request)
+        };
+        for holder in 1..=64 {
+            assert!(matches!(acquire(holder).await, Ok(Reply::Granted(_))));
+        }
+        let rejected = acquire(65).await.unwrap_err().to_string();
+        assert!(rejected.contains("already has 64 singletons"), "{rejected}");
+        sleep(LEASE + SECOND).await;
+        assert!(matches!(acquire(65).await, Ok(Reply::Granted(_))));
+    });
+}
+
 test_in_mode!(page, Page:
+    dead_singletons_make_room_for_new_ones,
     a_start_and_a_stop_leave_other_transactions_open,
     records_between_the_parts_of_another_commit_are_applied_and_replayed,
     a_frozen_instance_loses_the_writer_with_its_generation,
