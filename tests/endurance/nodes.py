@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import os
 import secrets
 import socket
 import subprocess
@@ -92,13 +93,16 @@ class Node:
         self.program, self.home = program, home
         self.port, self.raft_address = free_port(), f"127.0.0.1:{free_port()}"
         self.flags: list[str] = []
+        self.environment = dict(os.environ)
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         addresses = [f"--http-addr=127.0.0.1:{self.port}", f"--raft-addr={self.raft_address}"]
         command = [str(self.program), "node", "--data-dir=data", *addresses, *self.flags]
         with (self.home / "log").open("ab") as log:
-            self.process = subprocess.Popen(command, cwd=self.home, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                command, cwd=self.home, env=self.environment, stdout=log, stderr=log
+            )
 
     def kill(self) -> None:
         process, self.process = self.process, None
@@ -134,6 +138,11 @@ class Node:
     def is_leader(self) -> bool:
         return bool(json.loads(self.get("/status"))["store"]["raft"]["state"] == "Leader")
 
+    def metric(self, name: str) -> float:
+        lines = self.get("/metrics").decode().splitlines()
+        values = (line.split()[1] for line in lines if line.startswith(f"sqlrep_{name} "))
+        return float(next(values, 0))
+
     def resident_mib(self) -> int:
         """Returns 0 for a node that isn't running."""
         process = self.process
@@ -149,13 +158,17 @@ class Node:
 
 
 @contextmanager
-def cluster(program: Path, directory: Path, flags: list[str]) -> Iterator[list[Node]]:
+def cluster(
+    program: Path, directory: Path, flags: list[str], preload: Path | None = None
+) -> Iterator[list[Node]]:
     """Starts three nodes. A relative path in `flags` is a different one for each of them."""
     nodes = [Node(program, directory / f"node{number}") for number in (1, 2, 3)]
     join = ",".join(node.raft_address for node in nodes)
     try:
         for number, node in enumerate(nodes, 1):
             node.flags = [f"--node-id={number}", "--bootstrap-expect=3", f"--join={join}", *flags]
+            if preload:
+                node.environment["LD_PRELOAD"] = str(preload)
             node.start()
         yield nodes
     finally:

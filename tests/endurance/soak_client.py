@@ -1,9 +1,10 @@
 """A client of the soak, which prints its number of commits. Any failure ends it.
 
-usage: soak_client.py SECONDS mount FILE | SECONDS http PORT DATABASE...
+usage: soak_client.py SECONDS RATE mount FILE | SECONDS RATE http PORT DATABASE...
 """
 
 import random
+import secrets
 import sqlite3
 import sys
 import time
@@ -16,8 +17,8 @@ SCHEMA = [
     "CREATE TABLE event (id INTEGER PRIMARY KEY, account INTEGER, body BLOB)",
     "CREATE INDEX event_by_account ON event (account)",
 ]
-COMMITS_PER_SECOND = 20
 READS_PER_COMMIT = 4
+SHARE_OF_RETRIES = 0.1
 
 
 def transaction(database: str) -> list[str]:
@@ -36,7 +37,8 @@ def query() -> str:
 
 
 def on_mount(path: str) -> Callable[[], None]:
-    database = sqlite3.connect(path)
+    # A writer on a paused disk keeps the write lock, and others are queued ahead.
+    database = sqlite3.connect(path, timeout=30)
 
     def step() -> None:
         with database:
@@ -53,7 +55,12 @@ def over_http(port: str, *databases: str) -> Callable[[], None]:
 
     def step() -> None:
         database = random.choice(databases)
-        client.sql(*transaction(database), database=database)
+        statements = transaction(database)
+        key = secrets.token_hex(16)
+        client.sql(*statements, database=database, key=key)
+        if random.random() < SHARE_OF_RETRIES:
+            # The soak finds a second execution when it counts the commits.
+            client.sql(*statements, database=database, key=key)
         for _ in range(READS_PER_COMMIT):
             level = random.choice(["none", "weak", "linearizable"])
             client.sql(query(), database=random.choice(databases), options=f"level={level}")
@@ -62,11 +69,11 @@ def over_http(port: str, *databases: str) -> Callable[[], None]:
 
 
 def main() -> None:
-    seconds, kind, *target = sys.argv[1:]
+    seconds, rate, kind, *target = sys.argv[1:]
     step = on_mount(*target) if kind == "mount" else over_http(*target)
     started, commits = time.monotonic(), 0
     while (elapsed := time.monotonic() - started) < float(seconds):
-        time.sleep(max(0, commits / COMMITS_PER_SECOND - elapsed))
+        time.sleep(max(0, commits / float(rate) - elapsed))
         step()
         commits += 1
     print(commits)

@@ -1,0 +1,44 @@
+"""Pauses the disk of one node at a time, which needs `cc` and a dynamically linked binary."""
+
+import random
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+from nodes import Node
+
+PAUSE_SECONDS = (2, 3)
+
+
+def build_library(directory: Path) -> Path:
+    library = directory / "disk_pause.so"
+    source = Path(__file__).with_name("disk_pause.c")
+    subprocess.run(["cc", "-shared", "-fPIC", source, "-ldl", "-o", library], check=True)
+    return library
+
+
+def pause(node: Node) -> bool:
+    """Returns whether a sync had to wait."""
+    paused = node.home / "disk-paused"
+    held = node.home / "sync-held"
+    held.unlink(missing_ok=True)
+    paused.touch()
+    try:
+        time.sleep(random.uniform(*PAUSE_SECONDS))
+    finally:
+        paused.unlink()
+    return held.exists()
+
+
+def pause_repeatedly(nodes: list[Node], interval: float, stop: threading.Event) -> list[str]:
+    """Pauses the leader's disk and a follower's in turn until `stop`, and returns its findings."""
+    held = {"leader": 0, "follower": 0}
+    role = "leader"
+    while not stop.wait(interval):
+        candidates = [node for node in nodes if node.is_leader() == (role == "leader")]
+        if candidates:
+            held[role] += pause(random.choice(candidates))
+        role = "follower" if role == "leader" else "leader"
+    print(f"pauses that held a sync: {held}")
+    return [f"no pause held a sync of a {role}" for role, count in held.items() if not count]
