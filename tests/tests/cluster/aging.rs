@@ -12,8 +12,8 @@ use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-/// A [`Load`] reaches each of these limits within about a hundred writes. They are variables, so that a
-/// test can override one with its flag.
+/// A [`Load`] reaches each of these limits within about a hundred writes. They are variables, so
+/// that a test can override one with its flag.
 pub(crate) const SMALL_LIMITS: [(&str, &str); 7] = [
     ("SQLREP_LOG_SEGMENT_SIZE", "64KiB"),
     ("SQLREP_LOG_RETENTION_ENTRIES", "50"),

@@ -92,7 +92,7 @@ fn a_transfer_a_rolling_restart_and_the_death_of_a_remote_leader_cause_no_error(
 
 #[test]
 fn every_outcome_is_true_after_kills_and_partitions() {
-    let (mut cluster, library) = (Cluster::new(3).aged(), Library::new());
+    let (mut cluster, library) = (Cluster::with_flags(3, &[]), Library::new());
     let cuts = [(); 3].map(|()| Arc::<AtomicBool>::default());
     let relays = [0, 1, 2].map(|at| start_relay(cluster.nodes[at].raft.clone(), cuts[at].clone()));
     let markers = [0, 1, 2].map(|at| cluster.nodes[at].directory.with_extension("db"));
