@@ -160,6 +160,7 @@ const ADDED_METRICS: &[(&str, &str)] = &[
     ("disk_free_bytes", "Space that the node can still use on its data directory's file system"),
     ("disk_used_bytes", "Space in use on the data directory's file system"),
     ("log_unsynced_bytes", "Size of the log entries that wait for their sync, in bytes"),
+    ("key_table_bytes", "Size of the stored idempotency keys in bytes, as their limits count it"),
 ];
 
 /// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.

@@ -4,12 +4,16 @@ use crate::check::feed::FeedConfig;
 use crate::random::Random;
 use crate::world::DATABASES;
 use sqlrep_backup::Levels;
+use sqlrep_core::KeyLimits;
 use sqlrep_node::{CheckpointPolicy, Mode, Profile};
 use sqlrep_sql::Rules;
 use std::time::Duration;
 
 /// The limit of the entries that a leader hasn't synced, if disks hang.
 pub(crate) const UNSYNCED_BYTES_MAX: usize = 256 << 10;
+
+/// The age from which the leader may expire an idempotency key.
+pub(crate) const KEY_AGE: Duration = Duration::from_millis(500);
 
 /// The settings of the continuous backup.
 #[derive(Clone)]
@@ -78,6 +82,8 @@ pub(crate) struct SimulationConfig {
     pub(crate) databases: usize,
     /// Whether disks pause and hang. It takes long, so only a third of the seeds have it.
     pub(crate) has_hanging_disks: bool,
+    /// The limits of idempotency keys, if they are so small that keys are evicted.
+    pub(crate) key_limits: Option<KeyLimits>,
 }
 
 impl SimulationConfig {
@@ -95,14 +101,27 @@ impl SimulationConfig {
     /// Generates a configuration. Four in five behave like a cluster that has run for years.
     pub(crate) fn generate(seed: u64) -> Self {
         let mut config = Self::choose(seed);
-        if Random::new(seed, "aged").chance(80) {
-            config.age();
+        let random = Random::new(seed, "aged");
+        if random.chance(80) {
+            config.age(&random);
         }
         config
     }
 
     /// Lowers the limits that a short run wouldn't reach.
-    fn age(&mut self) {
+    fn age(&mut self, random: &Random) {
+        // Only the newest rules can expire keys by their age.
+        let by_age = self.rules_max == Rules::default() && random.chance(50);
+        self.key_limits = random.chance(80).then_some(match by_age {
+            true => KeyLimits {
+                retention_entries: 1_000_000,
+                table_bytes: 8 << 10,
+            },
+            false => KeyLimits {
+                retention_entries: 100,
+                table_bytes: 16 << 10,
+            },
+        });
         self.checkpoint.entries_max = self.checkpoint.entries_max.min(200);
         self.log_retention_entries = self.log_retention_entries.min(200);
         if !self.full_disks {
@@ -165,6 +184,7 @@ impl SimulationConfig {
                 false => 1,
             },
             has_hanging_disks: matches!(seed % 17, 2 | 8 | 9 | 11 | 14 | 15),
+            key_limits: None,
         }
     }
 }

@@ -14,10 +14,11 @@ const QUEUED_UPLOADS: &str = "queued uploads";
 const QUEUED_JOBS: &str = "queued maintenance jobs";
 pub(crate) const REOPENED_FILES: &str = "reopened files of databases";
 const PURGES: &str = "purges of the log";
+const EVICTED_KEYS: &str = "evictions of idempotency keys";
 const REMOVED_SEGMENTS: &str = "removed segments of the log";
 
 /// The counter names for the limits that were reached.
-pub(crate) const COUNTERS: [&str; 8] = [
+pub(crate) const COUNTERS: [&str; 9] = [
     EVICTIONS,
     URGENT_CUTS,
     CROWDED_WRITERS,
@@ -25,6 +26,7 @@ pub(crate) const COUNTERS: [&str; 8] = [
     QUEUED_JOBS,
     REOPENED_FILES,
     PURGES,
+    EVICTED_KEYS,
     REMOVED_SEGMENTS,
 ];
 
@@ -32,6 +34,9 @@ pub(crate) const COUNTERS: [&str; 8] = [
 pub(crate) fn count_aging(world: &World, before: &Status, after: &Status) {
     if after.log.purged > before.log.purged {
         world.count(PURGES);
+    }
+    if after.metrics["key_table_bytes"] < before.metrics["key_table_bytes"] {
+        world.count(EVICTED_KEYS);
     }
     if after.log.bytes < before.log.bytes {
         world.count(REMOVED_SEGMENTS);

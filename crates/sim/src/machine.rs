@@ -8,7 +8,7 @@
 use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
 use crate::client::journal;
-use crate::config::SimulationConfig;
+use crate::config::{KEY_AGE, SimulationConfig, UNSYNCED_BYTES_MAX};
 use crate::hanging::{Hang, HangingExecutor, SharedHang};
 use crate::limits::{self, LimitedExecutor};
 use crate::random::Random;
@@ -340,8 +340,10 @@ impl Machine {
         options.log_segment_bytes = self.shape.log_segment_bytes;
         options.log_retention_entries = self.shape.log_retention_entries;
         if self.shape.has_hanging_disks {
-            options.unsynced_bytes_max = crate::config::UNSYNCED_BYTES_MAX;
+            options.unsynced_bytes_max = UNSYNCED_BYTES_MAX;
         }
+        options.key_limits = self.shape.key_limits;
+        options.key_age = KEY_AGE;
         let page_bytes = self.shape.page_bytes.to_string();
         options.cluster_settings = [
             ("page_bytes", page_bytes),

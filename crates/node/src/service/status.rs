@@ -214,6 +214,7 @@ impl NodeInfo {
                 size(self.extensions.difference_count()),
             ),
             ("log_bytes", number(log.file_bytes)),
+            ("key_table_bytes", number(status.key_bytes)),
             ("log_unsynced_bytes", size(status.unsynced_bytes)),
             ("log_syncs_total", number(log.syncs)),
             ("log_written_bytes_total", number(log.bytes_written)),

@@ -229,7 +229,9 @@ impl JournalClient {
         let ids = self.new_ids(6);
         let mut sql = inserts(&ids);
         let must_fail = !wait && self.random.chance(10);
-        let key = self.random.chance(15).then(|| format!("queued-{}", ids[0]));
+        // A queued write can wait for longer than small limits keep its key.
+        let has_key = self.random.chance(15) && self.machine.shape.key_limits.is_none();
+        let key = has_key.then(|| format!("queued-{}", ids[0]));
         let op = if must_fail {
             sql.push(INVALID.to_owned());
             JournalOp::Invalid { ids }

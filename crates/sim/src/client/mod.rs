@@ -354,6 +354,10 @@ impl Client {
     ) -> Result<Reply, WriteError> {
         let key = self.random.chance(50).then(|| self.world.unique());
         let key = key.map(|number| IdempotencyKey::new(&number.to_string()).expect("digits"));
+        // Without an index, a retry would be executed again once its key has been evicted.
+        let applied = self.machine.read_status(|status| status.log.applied);
+        let known = applied.flatten().unwrap_or_default().index;
+        let key = key.map(|key| key.known_at(known));
         let first = self.execute(sql, shape, key.clone()).await;
         let ambiguous = |error: &WriteError| error.retry() == Retry::Ambiguous;
         let Err(mut doubt) = first else { return first };
