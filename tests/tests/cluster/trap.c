@@ -21,10 +21,7 @@ static int contains(const void *bytes, size_t length, const char *text) {
     return memmem(bytes, length, text, strlen(text)) != NULL;
 }
 
-ssize_t write(int fd, const void *bytes, size_t length) {
-    /* Signal handlers call this function, so it can't use dlsym. */
-    ssize_t written = syscall(SYS_write, fd, bytes, length);
-    if (fd != STDERR_FILENO) return written;
+static void inspect_log_line(const void *bytes, size_t length) {
     if (is_armed("Opened") && contains(bytes, length, "log to replay")) stop();
     if (is_armed("Replay") && contains(bytes, length, "replaying the log")) {
         /* The applier logs its progress before an entry if a second has passed. Delaying each
@@ -32,7 +29,13 @@ ssize_t write(int fd, const void *bytes, size_t length) {
         if (contains(bytes, length, "applied=3")) stop();
         else usleep(1100 * 1000);
     }
-    return written;
+}
+
+/* The thread that logs a line only copies it to the queue of the logging thread. */
+void *memcpy(void *to, const void *from, size_t length) {
+    int is_line = length > 40 && length < 1024 && ((const char *)from)[length - 1] == '\n';
+    if (is_line) inspect_log_line(from, length);
+    return memmove(to, from, length);
 }
 
 static int path_contains(int fd, const char *text) {

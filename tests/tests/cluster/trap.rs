@@ -1,7 +1,7 @@
 //! Pauses a node at an exact point, so that a test can inject a fault there without a race.
 //!
-//! The binary has no hooks for this. `trap.c` is preloaded, and watches the node's writes. That
-//! requires Linux and a dynamically linked C library.
+//! The binary has no hooks for this. `trap.c` is preloaded, and watches the node's writes and log
+//! lines. That requires Linux and a dynamically linked C library.
 
 use crate::cluster::Cluster;
 use crate::command::run;
