@@ -2,8 +2,8 @@
 """Runs a steady mixed load on mounts and named databases, with the feed and a backup to S3.
 
 The nodes have small limits, their disks pause, and slow clients download from a singleton. Fails on
-any problem, warning, election or failed request, if memory keeps growing, or if the feed or a
-restored cluster differs from what the clients committed.
+any problem, election, failed request or unexpected warning, if memory keeps growing, or if the feed
+or a restored cluster differs from what the clients committed.
 """
 
 import argparse
@@ -40,6 +40,11 @@ CLIENTS = 6
 KEY_EXPIRY_SECONDS = 300
 # A shorter run needn't reach all limits, so its memory may still be growing.
 LONG_MINUTES = 20
+# The leader is right to report a follower whose disk is paused.
+EXPECTED_WARNINGS = (
+    "heartbeats to a connected node keep timing out",
+    "a node with a read lease is delaying writes",
+)
 
 
 @dataclass
@@ -225,6 +230,11 @@ def run_load(nodes: list[Node], load: Load, feed: Path) -> list[str]:
     return findings
 
 
+def unexpected_warnings(nodes: list[Node]) -> list[str]:
+    lines = [line for node in nodes for line in node.warnings()]
+    return [line for line in lines if not any(text in line for text in EXPECTED_WARNINGS)]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="a release build of sqlrep")
@@ -247,7 +257,7 @@ def main() -> None:
             nodes[0].sql("CREATE TABLE finished (v)", options="durable=backup")
             nodes[0].run("check", "--cluster")
             expected = digests(nodes[0])
-            findings += [line for node in nodes for line in node.warnings()]
+            findings += unexpected_warnings(nodes)
         with cluster(program, directory / "restored", [f"--restore-from={url}"]) as nodes:
             nodes[0].wait_until_ready()
             if digests(nodes[0]) != expected:
@@ -255,7 +265,8 @@ def main() -> None:
     if findings:
         raise Failure("\n".join(dict.fromkeys(findings)))
     print(
-        f"No problem, warning, election or failed request. All {len(DATABASES)} restores are equal."
+        "No problem, unexpected warning, election or failed request. "
+        f"All {len(DATABASES)} restores are equal."
     )
     shutil.rmtree(directory)
 
