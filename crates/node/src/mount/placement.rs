@@ -24,7 +24,7 @@ const PEAK_CHECKS: usize = 600;
 /// An instance whose node has lost the leadership twice within this many checks isn't followed.
 const LOSS_CHECKS: u64 = 3600;
 
-/// A program isn't followed either if it has restarted away from the leader this often in that time.
+/// Neither is a program that has moved away from the leader this often in that time.
 const DEPARTURES_MAX: usize = 3;
 
 /// The leader's count of each generation's commits since the last check.
