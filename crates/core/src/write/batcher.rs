@@ -59,7 +59,8 @@ impl<M: StateMachine> Batcher<M> {
         );
         let newest = self.state.log.state().last.map(|id| id.index);
         let mut rejected = false;
-        for (client, keyed) in taken {
+        let mut taken = taken.into_iter().peekable();
+        while let Some((client, keyed)) = taken.next() {
             // The rest of a batch must not overtake a request that may be retried.
             rejected &= keyed.follows;
             if rejected {
@@ -70,10 +71,15 @@ impl<M: StateMachine> Batcher<M> {
             // Claim the key before looking it up. An earlier claim is released only after its
             // outcome has been recorded.
             let is_free = key.as_ref().is_none_or(|key| claims.claim(key));
-            let known = key.as_ref().and_then(|key| {
-                let keys = self.state.keys.borrow();
-                keys.check(self.state.key_limits, newest, key)
-            });
+            // If the entries in flight filled the table, only this request would be rejected when
+            // it is applied, and the rest of its batch would overtake it.
+            let limits = match taken.peek().is_some_and(|(_, next)| next.follows) {
+                true => self.state.key_limits.with_headroom(),
+                false => self.state.key_limits,
+            };
+            let known = key
+                .as_ref()
+                .and_then(|key| self.state.keys.borrow().check(limits, newest, key));
             match known {
                 Some(KeyOutcome::Replayed { at, reply }) => {
                     reply_to(client, self.state.replayed(at, reply.as_ref()));

@@ -177,7 +177,8 @@ async fn follower_whose_disk_hangs_rejects_requests_and_returns_without_an_elect
     assert!(write_for(&lab, 2, 30 * SECOND).await < 100 * MS);
     let bound = ReadBound::default();
     let read = lab.node(3).member.permit(ReadLevel::Linearizable, bound);
-    assert!(timed(async { read.await.unwrap_err() }).await < 100 * MS);
+    let rejected = Box::pin(async { read.await.unwrap_err() });
+    assert!(timed(rejected).await < 100 * MS);
     log(&lab, 3).resume();
     write_for(&lab, 3, 3 * SECOND).await;
     lab.agreed(1).await;

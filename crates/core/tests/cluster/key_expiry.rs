@@ -205,3 +205,38 @@ async fn table_stays_full_until_the_setting_is_turned_on() {
     assert!(changed.elapsed() < AGE);
     keyed(leader, "new", "new").await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_keeps_its_order_if_a_write_in_flight_fills_the_table() {
+    // Each round adds two keys, so only one of these offsets makes the single write fill the table.
+    for offset in 0..2 {
+        let cluster = form(3, Style::Statement).await;
+        cluster.network.set_latency(Duration::from_millis(10));
+        let leader = cluster.leader().await;
+        for number in 0..offset {
+            keyed(leader, &format!("o{number}"), "offset")
+                .await
+                .unwrap();
+        }
+        for round in 0.. {
+            let write = |key| (ListRequest::Push("line".to_owned()), key);
+            let key = |name| IdempotencyKey::new(&format!("{name}{round}")).unwrap();
+            let writes = vec![write(key("first")), write(key("second").short_lived())];
+            let batch = async {
+                sleep(Duration::from_millis(5)).await;
+                let member = &leader.member;
+                member.write_batch(writes, |_| true, 5 * SECOND).await
+            };
+            let name = round.to_string();
+            let (single, batch) = tokio::join!(keyed(leader, &name, "single"), batch);
+            assert!(batch[0].is_ok() || batch[1].is_err(), "{batch:?}");
+            if let Err(error) = single {
+                assert_eq!(error, WriteError::KeyTableFull);
+                break;
+            }
+        }
+        wait_until_drained(leader).await;
+        let results = keys::batch(leader, &["a", "b"], true).await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    }
+}

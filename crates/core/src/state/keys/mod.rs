@@ -90,6 +90,15 @@ impl KeyLimits {
     pub(crate) const fn full_bytes(self) -> u64 {
         self.table_bytes.saturating_mul(FULL_FACTOR)
     }
+
+    /// Returns limits under which a table is full an eighth earlier. The expiry by age drains a
+    /// table further than that.
+    pub(crate) const fn with_headroom(self) -> Self {
+        Self {
+            table_bytes: self.table_bytes - self.table_bytes / 8,
+            ..self
+        }
+    }
 }
 
 /// A request and its idempotency key, as queued on the leader.
