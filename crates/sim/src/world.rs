@@ -23,6 +23,8 @@ pub(crate) enum Stage {
     Faults,
     /// All faults have ended and clients still run. Every node must recover.
     Healed,
+    /// Only one disk is faulty, and clients do nothing that stops other clients for long.
+    DiskTrial,
     /// Clients finish their last writes, and then read all data once more on each node.
     Quiet,
 }

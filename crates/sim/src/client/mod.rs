@@ -194,14 +194,19 @@ impl Client {
     }
 
     fn ending(&self) -> SessionEnd {
-        *self.random.pick(&[
+        let ending = *self.random.pick(&[
             SessionEnd::Commit,
             SessionEnd::Commit,
             SessionEnd::Commit,
             SessionEnd::HandOver,
             SessionEnd::RollBack,
             SessionEnd::Abandon,
-        ])
+        ]);
+        match (ending, self.world.stage()) {
+            // An abandoned session keeps the write lock for seconds.
+            (SessionEnd::Abandon, Stage::DiskTrial) => SessionEnd::RollBack,
+            _ => ending,
+        }
     }
 
     fn transfer(&self, way: TransferMethod) -> Operation {

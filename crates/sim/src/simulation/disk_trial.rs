@@ -6,6 +6,7 @@ use crate::config::UNSYNCED_BYTES_MAX;
 use crate::hanging::Hang;
 use crate::machine::{Machine, name};
 use crate::random::Random;
+use crate::world::Stage;
 use std::time::Duration;
 
 const PAUSES: &str = "pauses of a leader's disk without an election";
@@ -26,6 +27,9 @@ const BACKLOG_MAX: usize = 4 * UNSYNCED_BYTES_MAX;
 /// Number of entries that a node may lag behind and still count as healthy.
 const LAG_MAX: u64 = 50;
 
+/// Number of entries that show progress. It exceeds a new leader's first entry and those in flight.
+const PROGRESS: u64 = 5;
+
 fn applied(machine: &Machine) -> u64 {
     let applied = machine.read_status(|status| status.log.applied);
     applied.flatten().map_or(0, |entry| entry.index.0)
@@ -39,6 +43,7 @@ fn unsynced_bytes(machine: &Machine) -> f64 {
 impl Simulation {
     pub(super) fn run_disk_trial(&mut self) {
         let random = Random::new(self.world.seed, "disk trial");
+        self.world.begin(Stage::DiskTrial);
         if let Some(leader) = self.await_steady_leader() {
             let hang = *random.pick(&Hang::ALL);
             self.pause_disk(&leader, hang, random.millis(2_000, 3_500));
@@ -56,13 +61,20 @@ impl Simulation {
         }
     }
 
-    /// Waits until all nodes follow one leader for a while. Returns `None` if they never do, or if
-    /// the cluster has too few voters to spare one.
+    fn newest_applied(&self) -> u64 {
+        self.machines.iter().map(applied).max().unwrap_or(0)
+    }
+
+    /// Waits until all nodes follow one leader for a while, and writes succeed. Returns `None` if
+    /// that never happens, or if the cluster has too few voters to spare one.
     fn await_steady_leader(&mut self) -> Option<Machine> {
         let deadline = self.world.now() + HEALED_MAX;
         while self.world.now() < deadline {
             let term = self.common_term();
-            if !self.until(STEADY, |it| it.common_term() != term) && term.is_some() {
+            let before = self.newest_applied();
+            let is_steady = !self.until(STEADY, |it| it.common_term() != term) && term.is_some();
+            // A load that a fault has interrupted can keep all clients waiting.
+            if is_steady && self.newest_applied() >= before + PROGRESS {
                 let leads = |it: &&Machine| it.led_term() == term;
                 let leader = self.machines.iter().find(leads)?;
                 let members = leader.status()?.members;
@@ -75,7 +87,7 @@ impl Simulation {
 
     /// Returns the term, if all nodes have a leader in it, are in service and keep up.
     fn common_term(&self) -> Option<u64> {
-        let newest = self.machines.iter().map(applied).max()?;
+        let newest = self.newest_applied();
         let term = |machine: &Machine| {
             let keeps_up = applied(machine) + LAG_MAX >= newest;
             machine.read_status(|status| {
@@ -121,11 +133,9 @@ impl Simulation {
             self.report_unless_damaged(&format!("{node} leads on, or reports no hung disk"));
             return hung.set_hang(None);
         }
-        let newest = |it: &Self| it.machines.iter().map(applied).max().unwrap_or(0);
-        // A new leader's first entry and the entries in flight don't count as progress.
-        let wanted = newest(self) + 5;
+        let wanted = self.newest_applied() + PROGRESS;
         let left = deadline.saturating_sub(self.world.now());
-        if !self.until(left, |it| newest(it) >= wanted) {
+        if !self.until(left, |it| it.newest_applied() >= wanted) {
             self.report_unless_damaged(&format!("writes did not resume without {node}"));
         }
         let backlog = unsynced_bytes(hung);
