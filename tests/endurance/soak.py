@@ -156,8 +156,11 @@ def watch(nodes: list[Node], clients: list[subprocess.Popen[bytes]], load: Load)
         samples.append([node.resident_mib() for node in nodes])
         for node in nodes:
             node.get("/metrics")
-            for problem in json.loads(node.get("/status"))["sqlrep"]["problems"]:
+            with disk_pauses.FOLLOWER_PAUSE:
+                problems = json.loads(node.get("/status"))["sqlrep"]["problems"]
+            for problem in problems:
                 findings.append(f"{node.home.name}: {problem}")
+                print(findings[-1], flush=True)
         if len(samples) % (60 // SAMPLE_SECONDS) == 0:
             print(f"memory in MiB: {samples[-1]}; problems: {len(findings)}", flush=True)
         time.sleep(SAMPLE_SECONDS)
