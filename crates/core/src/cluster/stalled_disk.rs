@@ -28,8 +28,7 @@ impl<M: StateMachine> Membership<M> {
         loop {
             self.state.ticker.next(SYNC_CHECK_INTERVAL).await;
             let is_idle = self.state.syncs.check();
-            // A write that hangs while it reads a page never reaches the log.
-            if is_idle && self.raft.leader_term().is_some() && writers.are_busy() {
+            if is_idle && self.raft.leader_term().is_some() && self.has_unlogged_work() {
                 // A failure also fails the log's next call, and a full disk has its own handler.
                 let done = self.state.syncs.track(0, Box::new(drop));
                 self.state.log.probe(done);
@@ -40,6 +39,11 @@ impl<M: StateMachine> Membership<M> {
                 writers.for_each_queue(|queue| queue.return_all(&error));
             }
         }
+    }
+
+    /// A write or a load that hangs while it reads a page never reaches the log.
+    fn has_unlogged_work(&self) -> bool {
+        self.writes.writers.are_busy() || self.state.loads.borrow().staged.is_some()
     }
 
     async fn handle_stalls(&self) {

@@ -172,6 +172,9 @@ impl LogStore for FaultyLog {
     fn fits(&self, _: u64) -> bool {
         *self.left.lock().unwrap() != Some(0)
     }
+    fn probe(&self, done: Done<()>) {
+        self.unless_hung(done)(Ok(()));
+    }
     fn is_syncing(&self) -> bool {
         let fewer = |syncing_checks: u64| syncing_checks.checked_sub(1);
         let previous = self

@@ -184,3 +184,16 @@ async fn follower_whose_disk_hangs_rejects_requests_and_returns_without_an_elect
     lab.agreed(1).await;
     assert_eq!(newest_term(&lab), term);
 }
+
+/// The leader only reads while it checks a load, and it rejects other loads without an entry.
+#[tokio::test(start_paused = true)]
+async fn leader_notices_a_hung_disk_while_a_load_is_staged() {
+    let lab = old_cluster(3).await;
+    let chunks = [Bytes::new()];
+    let leader = &lab.node(1).member;
+    leader.load_part(1, 1, &chunks, None).await.unwrap();
+    sleep(SECOND).await;
+    log(&lab, 1).hang();
+    sleep(8 * SECOND).await;
+    assert!(matches!(lab.leads(), Some(2 | 3)));
+}
