@@ -1,6 +1,6 @@
 //! Handling of incoming Raft requests.
 //!
-//! A [sidelined](Raft::is_sidelined) node closes a link at its first request. The leader keeps
+//! A [sidelined](Raft::is_sidelined) node closes a link at its next request. The leader keeps
 //! opening new links, whose tasks and entries would otherwise pile up until the disk returns.
 
 use super::snapshot;
@@ -44,7 +44,7 @@ impl<M: StateMachine> Raft<M> {
         let (raft, shared) = (&self.openraft, &self.shared);
         let served = match lane {
             Lane::Append | Lane::Snapshot if self.is_sidelined() => Err(ServeError::Stalled),
-            Lane::Append => serve_appends(link, raft, shared).await,
+            Lane::Append => serve_appends(link, self).await,
             Lane::Control => serve_control(link, self).await,
             Lane::Snapshot => {
                 snapshot::receive(link, raft, shared).await;
@@ -60,11 +60,8 @@ impl<M: StateMachine> Raft<M> {
 
 /// Handles pipelined append requests: openraft processes the next request while the log syncs the
 /// previous one.
-async fn serve_appends<M: StateMachine>(
-    link: Link,
-    raft: &OpenRaft<M>,
-    shared: &Arc<RaftShared<M>>,
-) -> Result<(), ServeError> {
+async fn serve_appends<M: StateMachine>(link: Link, raft: &Raft<M>) -> Result<(), ServeError> {
+    let shared = &raft.shared;
     let Link {
         mut sender,
         receiver,
@@ -72,11 +69,11 @@ async fn serve_appends<M: StateMachine>(
     // One past the highest commit index reported on this link, or 0 if there is none yet.
     let commit_end = Arc::new(AtomicU64::new(0));
     let reported = commit_end.clone();
-    let requests = request_stream(receiver, raft.clone(), shared.clone()).inspect(move |request| {
+    let requests = request_stream(receiver, raft.clone()).inspect(move |request| {
         let end = current_commit(request).map_or(0, |index| index.next().0);
         reported.fetch_max(end, Ordering::Relaxed);
     });
-    let responses = raft.stream_append(requests).fuse();
+    let responses = raft.openraft.stream_append(requests).fuse();
     let mut responses = std::pin::pin!(responses);
     while let Some(response) = responses.next().await {
         let response = response.map_err(stopped)?;
@@ -93,29 +90,25 @@ async fn serve_appends<M: StateMachine>(
 }
 
 /// Returns the stream of requests on a link. It ends when the link closes, at the first invalid
-/// request, or at the first request for which the log has no space, because openraft treats a
-/// failed append as fatal.
+/// request, once the node is sidelined, or at the first request for which the log has no space,
+/// because openraft treats a failed append as fatal.
 fn request_stream<M: StateMachine>(
     receiver: Box<dyn FrameReceiver>,
-    raft: OpenRaft<M>,
-    shared: Arc<RaftShared<M>>,
+    raft: Raft<M>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send {
-    stream::unfold(
-        (receiver, raft, shared),
-        |(mut receiver, raft, shared)| async move {
-            match receive_request(&mut *receiver, &*shared.state.log).await {
-                Ok(request) => request.map(|request| {
-                    disable_elections_if_foreign(&request, &raft, &shared);
-                    withhold_votes(&request, &shared);
-                    (request, (receiver, raft, shared))
-                }),
-                Err(error) => {
-                    tracing::debug!(%error, "an incoming log replication connection failed");
-                    None
-                }
+    stream::unfold((receiver, raft), |(mut receiver, raft)| async move {
+        match receive_request(&mut *receiver, &raft).await {
+            Ok(request) => request.map(|request| {
+                disable_elections_if_foreign(&request, &raft.openraft, &raft.shared);
+                withhold_votes(&request, &raft.shared);
+                (request, (receiver, raft))
+            }),
+            Err(error) => {
+                tracing::debug!(%error, "an incoming log replication connection failed");
+                None
             }
-        },
-    )
+        }
+    })
 }
 
 /// Makes the promise that an acknowledgement of `request` implies. This must happen before Raft
@@ -149,15 +142,18 @@ fn disable_elections_if_foreign<M: StateMachine>(
     }
 }
 
-async fn receive_request(
+async fn receive_request<M: StateMachine>(
     receiver: &mut dyn FrameReceiver,
-    log: &dyn LogStore,
+    raft: &Raft<M>,
 ) -> Result<Option<AppendEntriesRequest<TypeConfig>>, ServeError> {
     let Some(frame) = receiver.receive().await? else {
         return Ok(None);
     };
+    if raft.is_sidelined() {
+        return Err(ServeError::Stalled);
+    }
     let request = codec::decode::<AppendRequest>(&frame)?.into_raft()?;
-    check_space(&request, log)?;
+    check_space(&request, &*raft.shared.state.log)?;
     Ok(Some(request))
 }
 

@@ -197,3 +197,19 @@ async fn leader_notices_a_hung_disk_while_a_load_is_staged() {
     sleep(8 * SECOND).await;
     assert!(matches!(lab.leads(), Some(2 | 3)));
 }
+
+/// With few writes, the link that was open before the stall still has room for more.
+#[tokio::test(start_paused = true)]
+async fn follower_whose_disk_is_stalled_accepts_no_entries_on_an_open_link() {
+    for delay_ms in (5_600..7_000).step_by(200) {
+        let lab = Lab::form((3, 0), 1, |_, _| {}).await;
+        write_for(&lab, 1, SECOND).await;
+        log(&lab, 3).hang();
+        write(&lab, 1, "a").await.unwrap();
+        sleep(delay_ms * MS).await;
+        assert!(lab.node(3).member.status().is_stalled);
+        let before = log(&lab, 3).unsynced_bytes();
+        write_for(&lab, 1, SECOND).await;
+        assert_eq!(log(&lab, 3).unsynced_bytes(), before, "{delay_ms} ms");
+    }
+}
