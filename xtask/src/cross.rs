@@ -15,7 +15,7 @@ use std::process::{Command, ExitCode};
 /// The quick end-to-end tests that a static binary can't pass, and the reasons.
 const SKIPPED: &[(&str, &str)] = &[
     (
-        "faults::page::cluster_survives_kills_of_a_majority_and_of_all_nodes",
+        "replication::faults::page::cluster_survives_kills_of_a_majority_and_of_all_nodes",
         PRELOADS,
     ),
     (
@@ -23,27 +23,27 @@ const SKIPPED: &[(&str, &str)] = &[
         PRELOADS,
     ),
     (
-        "idempotency::page::retry_of_a_write_in_flight_is_replayed_after_failover",
+        "clients::idempotency::page::retry_of_a_write_in_flight_is_replayed_after_failover",
         PRELOADS,
     ),
     (
-        "idempotency::statement::retry_of_a_write_in_flight_is_replayed_after_failover",
+        "clients::idempotency::statement::retry_of_a_write_in_flight_is_replayed_after_failover",
         PRELOADS,
     ),
     (
-        "idempotency::named::retry_of_a_write_in_flight_is_replayed_after_failover",
+        "clients::idempotency::named::retry_of_a_write_in_flight_is_replayed_after_failover",
         PRELOADS,
     ),
     (
-        "loadable::nested::the_write_of_a_function_is_stored_on_every_path",
+        "clients::loadable::nested::the_write_of_a_function_is_stored_on_every_path",
         "loads a SQLite extension into a node",
     ),
     (
-        "library::library_is_written_to_a_file_a_directory_or_a_private_cache",
+        "commands::library::library_is_written_to_a_file_a_directory_or_a_private_cache",
         COMPARES,
     ),
     (
-        "library::library_for_a_named_c_library_is_never_another_one",
+        "commands::library::library_for_a_named_c_library_is_never_another_one",
         COMPARES,
     ),
 ];

@@ -7,10 +7,10 @@
 //! All commands of a page run in one Bash process, in order, and each must exit with code 0. The
 //! ports 4001 to 4006 are replaced with free ports. The tests need `bash`, `curl` and `python3`.
 
-use crate::cluster::Cluster;
-use crate::command::{binary, program};
-use crate::process::free_addresses;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::{binary, program};
+use crate::harness::process::free_addresses;
+use crate::harness::waiting::until;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -324,7 +324,7 @@ fn shell_page_lists_every_dot_command() {
 #[test]
 fn migration_from_rqlite_runs_from_start_to_end() {
     let mut terminal = Terminal::open(free_addresses(6));
-    crate::rqlite_start::unpack_rqlite_data(terminal.directory.path());
+    crate::compatibility::rqlite_start::unpack_rqlite_data(terminal.directory.path());
     terminal.run_page("docs/migrating/rqlite.md");
 }
 

@@ -1,12 +1,12 @@
 //! Restores of one database and of a whole cluster.
 
 use super::{SUM, create, fail, live, succeed, sum, write, write_with};
-use crate::backups::restore;
-use crate::cluster::Cluster;
-use crate::command::{program, sqlrep};
-use crate::mode::test_in_both_modes;
-use crate::process::NodeProcess;
-use crate::waiting::until;
+use crate::backups::continuous::restore;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::{program, sqlrep};
+use crate::harness::mode::test_in_both_modes;
+use crate::harness::process::NodeProcess;
+use crate::harness::waiting::until;
 use rusqlite::Connection;
 use serde_json::Value;
 use sqlrep_launcher::Process;

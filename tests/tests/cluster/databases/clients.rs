@@ -1,9 +1,9 @@
 //! The commands for databases, and how each protocol selects one.
 
 use super::{SUM, command, create, fail, names, succeed, sum, write, write_with};
-use crate::cluster::Cluster;
-use crate::dqlite::{Client as Dqlite, leader, start_cluster};
-use crate::mode::test_in_both_modes;
+use crate::clients::dqlite::{Client as Dqlite, leader, start_cluster};
+use crate::harness::cluster::Cluster;
+use crate::harness::mode::test_in_both_modes;
 use serde_json::{Value, json};
 
 fn an_operator_creates_copies_renames_and_deletes_databases() {

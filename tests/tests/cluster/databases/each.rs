@@ -1,10 +1,10 @@
 //! One command on many databases.
 
 use super::{command, create, fail, succeed, sum, write, write_with};
-use crate::cluster::Cluster;
-use crate::command::program;
-use crate::mode::test_in_both_modes;
-use crate::process::NodeProcess;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::program;
+use crate::harness::mode::test_in_both_modes;
+use crate::harness::process::NodeProcess;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

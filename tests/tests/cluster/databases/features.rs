@@ -1,9 +1,9 @@
 //! The change feed and the scheduled maintenance of a named database.
 
 use super::{create, fail, live, succeed, sum, write};
-use crate::cluster::Cluster;
-use crate::mode::test_in_both_modes;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::mode::test_in_both_modes;
+use crate::harness::waiting::until;
 use serde_json::Value;
 
 fn a_feed_has_the_events_of_one_database() {

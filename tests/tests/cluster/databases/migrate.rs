@@ -1,10 +1,10 @@
 //! `sqlrep db migrate` with a directory. The command's unit tests cover its layouts and rules.
 
 use super::{command, create, fail, succeed, sum, write};
-use crate::cluster::Cluster;
-use crate::command::sqlrep;
-use crate::mode::test_in_both_modes;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::sqlrep;
+use crate::harness::mode::test_in_both_modes;
+use crate::harness::waiting::until;
 use serde_json::{Value, json};
 
 fn concurrent_commands_apply_each_file_once_although_the_leader_crashes() {

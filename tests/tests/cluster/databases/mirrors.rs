@@ -1,9 +1,9 @@
 //! `--mirror-database`.
 
 use super::{SUM, create, succeed, write};
-use crate::cluster::Cluster;
-use crate::mode::test_in_both_modes;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::mode::test_in_both_modes;
+use crate::harness::waiting::until;
 use rusqlite::Connection;
 
 fn a_mirror_follows_its_name() {

@@ -11,8 +11,8 @@ mod released;
 mod resources;
 mod upgrade;
 
-use crate::command::{Run, sqlrep};
-use crate::process::NodeProcess;
+use crate::harness::command::{Run, sqlrep};
+use crate::harness::process::NodeProcess;
 use serde_json::{Value, json};
 
 const SUM: &str = "SELECT coalesce(sum(x), 0) FROM t";

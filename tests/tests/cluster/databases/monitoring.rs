@@ -1,7 +1,7 @@
 //! What an operator can learn about many databases.
 
 use super::{create, succeed, write};
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use serde_json::Value;
 
 #[test]

@@ -2,10 +2,10 @@
 
 use super::backups::restored_sum;
 use super::{live, names, succeed, write_with};
-use crate::backups::restore;
-use crate::cluster::Cluster;
-use crate::mode::{mode, test_in_both_modes};
-use crate::released::{start_stored, unpack};
+use crate::backups::continuous::restore;
+use crate::compatibility::released::{start_stored, unpack};
+use crate::harness::cluster::Cluster;
+use crate::harness::mode::{mode, test_in_both_modes};
 use rusqlite::Connection;
 use serde_json::{Value, json};
 

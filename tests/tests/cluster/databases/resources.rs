@@ -1,9 +1,9 @@
 //! The memory of a node that has many databases, and the time that it takes to stop.
 
 use super::{create, succeed, sum, write};
-use crate::cluster::Cluster;
-use crate::mode::test_in_both_modes;
-use crate::process::NodeProcess;
+use crate::harness::cluster::Cluster;
+use crate::harness::mode::test_in_both_modes;
+use crate::harness::process::NodeProcess;
 use sqlrep_env::memory::most_resident_of;
 
 fn fork(node: &NodeProcess, number: usize) {

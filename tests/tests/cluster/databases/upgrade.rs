@@ -2,10 +2,10 @@
 
 use super::backups::{insert_durably, restored_sum};
 use super::{create, succeed, sum};
-use crate::cluster::Cluster;
-use crate::mode::test_in_both_modes;
-use crate::released::unpack;
-use crate::upgrade::{FIFTH, FOURTH, SIXTH, make_leader, spawn, spawn_released};
+use crate::compatibility::released::unpack;
+use crate::compatibility::upgrade::{FIFTH, FOURTH, SIXTH, make_leader, spawn, spawn_released};
+use crate::harness::cluster::Cluster;
+use crate::harness::mode::test_in_both_modes;
 
 fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
     databases_and_their_backup_continue_during_an_upgrade(FOURTH);

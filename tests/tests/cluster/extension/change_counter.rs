@@ -2,9 +2,9 @@
 
 use super::application::Application::Bundled;
 use super::mounted::Mounted;
-use crate::backups::{restore, write_durably};
-use crate::cluster::Cluster;
-use crate::released::transactions;
+use crate::backups::continuous::{restore, write_durably};
+use crate::compatibility::released::transactions;
+use crate::harness::cluster::Cluster;
 use serde_json::json;
 use std::os::unix::fs::FileExt;
 use tempfile::NamedTempFile;

@@ -3,8 +3,8 @@
 use super::application::{Application, Library};
 use super::mounted::Mounted;
 use super::semantics;
-use crate::client::Outcome;
-use crate::command::run;
+use crate::harness::client::Outcome;
+use crate::harness::command::run;
 use rusqlite::ffi::{SQLITE_IOERR_LOCK, SQLITE_IOERR_WRITE};
 use serde_json::json;
 use sqlrep_pages_wire::{Marker, board};

@@ -2,10 +2,10 @@
 #![cfg(target_os = "linux")]
 
 use super::application::Application::{self, Bundled};
-use crate::cluster::Cluster;
-use crate::command::sqlrep;
-use crate::process::NodeProcess;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::sqlrep;
+use crate::harness::process::NodeProcess;
+use crate::harness::waiting::until;
 use sqlrep_pages_wire::Marker;
 use std::fs;
 use std::path::Path;

@@ -2,8 +2,8 @@
 
 use super::application::{Application, Library};
 use super::named::db;
-use crate::cluster::Cluster;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::waiting::until;
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use std::fs;
 use std::io::{Read, Write};

@@ -3,7 +3,7 @@
 use super::application::Library;
 use super::mounted::Mounted;
 use super::stepped::Stepped;
-use crate::trap::{Hold, MARK};
+use crate::harness::trap::{Hold, MARK};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 

@@ -4,8 +4,8 @@
 use super::leases::{LEASE, READ, assert_read_misses_no_write};
 use super::mounted::Mounted;
 use super::named;
-use crate::command::{Run, program, run, sqlrep};
-use crate::waiting::until;
+use crate::harness::command::{Run, program, run, sqlrep};
+use crate::harness::waiting::until;
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 use serde_json::json;
 use sqlrep_launcher::{Process, Signal};
@@ -171,7 +171,7 @@ fn a_bank_loses_nothing_while_nodes_and_daemons_are_killed() {
             if let Err(error) = result {
                 let damage = [ErrorCode::DatabaseCorrupt, ErrorCode::NotADatabase];
                 assert!(!damage.contains(&error.sqlite_error_code().unwrap()));
-                crate::waiting::pause();
+                crate::harness::waiting::pause();
             }
         }
         done
@@ -269,7 +269,7 @@ fn the_activity_names_the_application() {
 #[test]
 #[ignore = "needs FUSE"]
 fn a_read_only_mount_rejects_writes() {
-    let mut cluster = crate::cluster::Cluster::new(1);
+    let mut cluster = crate::harness::cluster::Cluster::new(1);
     let node = &mut cluster.nodes[0];
     let [marker, path] = ["db", "app"].map(|name| node.directory.with_extension(name));
     let mount = format!("--mount-read-only={}", marker.display());
@@ -439,9 +439,9 @@ fn a_writer_gets_its_turn_in_a_long_queue() {
         other.run("PRAGMA busy_timeout = 600000");
         while !is_done.load(SeqCst) && other.run("SELECT count(*) < 60 FROM t") == "1" {
             other.run("BEGIN IMMEDIATE; INSERT INTO t VALUES (1)");
-            let end = crate::waiting::now().after(Duration::from_millis(300));
+            let end = crate::harness::waiting::now().after(Duration::from_millis(300));
             until("the work is done", || {
-                (crate::waiting::now() > end).then_some(())
+                (crate::harness::waiting::now() > end).then_some(())
             });
             other.run("COMMIT");
         }

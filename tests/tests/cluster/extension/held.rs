@@ -3,7 +3,7 @@
 use super::application::Application;
 use super::directory::{READ, directory, shell, start, wait_for_files};
 use super::named::db;
-use crate::waiting::until;
+use crate::harness::waiting::until;
 use rusqlite::OpenFlags;
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use std::fs::{self, File};

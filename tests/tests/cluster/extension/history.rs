@@ -2,7 +2,7 @@
 
 use super::application::Application::Bundled;
 use super::mounted::Mounted;
-use crate::waiting::until;
+use crate::harness::waiting::until;
 use serde_json::json;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -3,9 +3,9 @@
 use super::application::Application;
 use super::directory::{READ, directory, shell, spawn, start, wait_for_files};
 use super::named::db;
-use crate::cluster::Cluster;
-use crate::command::sqlrep;
-use crate::waiting::{now, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::command::sqlrep;
+use crate::harness::waiting::{now, until};
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use rusqlite::{Connection, OpenFlags};
 use std::fs::{self, File, Permissions};

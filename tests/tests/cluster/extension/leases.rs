@@ -3,9 +3,9 @@
 
 use super::application::Application::{self, Bundled};
 use super::mounted::{Mounted, metric};
-use crate::cluster::Cluster;
-use crate::process::NodeProcess;
-use crate::waiting::{pause, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::NodeProcess;
+use crate::harness::waiting::{pause, until};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;

@@ -3,8 +3,8 @@
 use super::application::{Application::Bundled, Library};
 use super::mounted::{Mounted, metric};
 use super::stepped::Stepped;
-use crate::process::NodeProcess;
-use crate::waiting::until;
+use crate::harness::process::NodeProcess;
+use crate::harness::waiting::until;
 use rusqlite::ffi::{SQLITE_FULL, SQLITE_IOERR_WRITE};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use serde_json::json;

@@ -3,11 +3,11 @@
 use super::application::Application::Bundled;
 use super::application::Library;
 use super::mounted::Mounted;
-use crate::backups::write_durably;
-use crate::cluster::Cluster;
-use crate::command::sqlrep;
-use crate::process::NodeProcess;
-use crate::waiting::until;
+use crate::backups::continuous::write_durably;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::sqlrep;
+use crate::harness::process::NodeProcess;
+use crate::harness::waiting::until;
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use serde_json::json;
 use sqlrep_pages_wire::Marker;
@@ -524,7 +524,7 @@ fn interrupted_move_into_a_cluster_with_other_data_is_undone() {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_failed_open_names_its_cause_and_the_next_step() {
-    use crate::command::{program, without};
+    use crate::harness::command::{program, without};
     use std::os::unix::fs::PermissionsExt;
 
     let mut cluster = Mounted::start(&[]);

@@ -1,9 +1,9 @@
 //! A cluster in which every node mounts the database.
 
-use crate::cluster::Cluster;
-use crate::process::NodeProcess;
-use crate::trap::Hold;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::process::NodeProcess;
+use crate::harness::trap::Hold;
+use crate::harness::waiting::until;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,9 @@
 //! `--mount-database`: several databases as files.
 
 use super::application::Application;
-use crate::cluster::Cluster;
-use crate::command::sqlrep;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::sqlrep;
+use crate::harness::waiting::until;
 use rusqlite::ffi::SQLITE_FULL;
 use std::path::{Path, PathBuf};
 
@@ -98,7 +98,7 @@ fn connections_follow_their_name_through_a_failover_and_a_replacement() {
 
 /// Starts one node, with the database `a` mounted.
 fn start_one() -> (Cluster, PathBuf) {
-    crate::mode::select("page");
+    crate::harness::mode::select("page");
     let mut cluster = Cluster::with_flags(1, &["--databases"]);
     cluster.start_all();
     db(&cluster, 0, &["create", "a"]);

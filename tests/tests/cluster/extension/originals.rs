@@ -4,7 +4,7 @@ use super::application::Application;
 use super::directory::{READ, directory, shell, spawn, start};
 use super::imports::{create, originals, wait_for_problem};
 use super::named::db;
-use crate::waiting::{now, until};
+use crate::harness::waiting::{now, until};
 use rusqlite::{Connection, OpenFlags};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,12 +12,15 @@ use std::time::Duration;
 
 /// Restarts the node so that it is as limited as a user other than root.
 #[cfg(target_os = "linux")]
-fn restart_without(capabilities: &str, cluster: &mut crate::cluster::Cluster) {
+fn restart_without(capabilities: &str, cluster: &mut crate::harness::cluster::Cluster) {
     let mut flags = cluster.bootstrap_flags();
     flags.push(format!("--mount-dir={}", directory(cluster, 0).display()));
     let node = &mut cluster.nodes[0];
     node.kill();
-    node.spawn_as(crate::command::without(capabilities, node.command(&flags)));
+    node.spawn_as(crate::harness::command::without(
+        capabilities,
+        node.command(&flags),
+    ));
     cluster.wait_until_ready();
 }
 
@@ -166,7 +169,7 @@ fn a_later_import_does_not_delete_an_original_that_is_open() {
     let import = || import_copy(&seed, &directory, &application);
     let open = [false, true, true].map(|is_hidden| {
         let path = import();
-        if is_hidden && crate::command::is_root() {
+        if is_hidden && crate::harness::command::is_root() {
             std::os::unix::fs::chown(&path, Some(65534), None).unwrap();
         }
         (fs::File::options().write(true).open(&path).unwrap(), path)
@@ -194,7 +197,8 @@ fn a_later_import_does_not_delete_an_original_with_other_contents() {
     });
     let only_copy = import_copy(&first, &directory, &application);
     let (file, address) = (second.to_str().unwrap(), &cluster.nodes[0].client.http);
-    let load = crate::command::sqlrep(&["load", "--database=a", "--addr", address, file], "");
+    let load =
+        crate::harness::command::sqlrep(&["load", "--database=a", "--addr", address, file], "");
     assert_eq!(load.code, Some(0), "{load:?}");
     let mut newest = import_copy(&second, &directory, &application);
     // The second deletion shows that a whole check has seen both contents.

@@ -2,8 +2,8 @@
 
 use super::application::Application::Bundled;
 use super::mounted::Mounted;
-use crate::divergence::corrupt_row;
-use crate::waiting::until;
+use crate::harness::waiting::until;
+use crate::replication::divergence::corrupt_row;
 use rusqlite::ffi::SQLITE_IOERR;
 use sqlrep_pages_wire::Marker;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 
 use super::mounted::Mounted;
 use super::{directory, named};
-use crate::cluster::Cluster;
-use crate::command::{binary, program, run, sqlrep};
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::{binary, program, run, sqlrep};
+use crate::harness::waiting::until;
 use rustix::process::{Pid, kill_process};
 use serde_json::json;
 use sqlrep_launcher::{Process, Signal};

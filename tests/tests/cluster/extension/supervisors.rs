@@ -3,9 +3,9 @@
 
 use super::singletons::{Supervisor, send, singleton, wait_for_end};
 use super::{directory, named};
-use crate::cluster::Cluster;
-use crate::command::{Run, binary, program, run, sqlrep};
-use crate::waiting::{LIMIT, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::command::{Run, binary, program, run, sqlrep};
+use crate::harness::waiting::{LIMIT, until};
 use sqlrep_launcher::{Process, Signal, clean_command, free_addresses};
 use std::fs;
 use std::io::{self, Write};

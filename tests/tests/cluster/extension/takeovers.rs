@@ -2,10 +2,10 @@
 #![cfg(target_os = "linux")]
 
 use super::directory;
-use crate::cluster::Cluster;
-use crate::command::sqlrep;
-use crate::process::NodeProcess;
-use crate::waiting::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::command::sqlrep;
+use crate::harness::process::NodeProcess;
+use crate::harness::waiting::until;
 use serde_json::json;
 use sqlrep_launcher::Process;
 use std::fs;

@@ -2,9 +2,9 @@
 
 use super::directory::{directory, start};
 use super::named::db;
-use crate::command::sqlrep;
-use crate::process::NodeProcess;
-use crate::waiting::until;
+use crate::harness::command::sqlrep;
+use crate::harness::process::NodeProcess;
+use crate::harness::waiting::until;
 use rusqlite::{Connection, OpenFlags};
 use std::fs;
 use std::path::Path;

@@ -5,10 +5,10 @@ use super::application::{Application, Library};
 use super::chains::{Bank, CHAINED, CHAINED_COMMITS, wait_for_commits};
 use super::directory::{READ, directory, wait_for_files};
 use super::mounted::metric;
-use crate::cluster::Cluster;
-use crate::command::{binary, run};
-use crate::upgrade::{FIFTH, FOURTH, SIXTH, THIRD, make_leader, released_program};
-use crate::waiting::until;
+use crate::compatibility::upgrade::{FIFTH, FOURTH, SIXTH, THIRD, make_leader, released_program};
+use crate::harness::cluster::Cluster;
+use crate::harness::command::{binary, run};
+use crate::harness::waiting::until;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -233,7 +233,9 @@ signal.pause()";
                 };
                 let words = ["status", "--addr", &cluster.nodes[0].http];
                 until(&expected, || {
-                    crate::command::sqlrep(&words, "").out.find(&expected)
+                    crate::harness::command::sqlrep(&words, "")
+                        .out
+                        .find(&expected)
                 });
             }
             assert_eq!(next.wait_for("rows "), rows.to_string());

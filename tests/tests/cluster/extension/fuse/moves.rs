@@ -1,7 +1,7 @@
 //! Moves a database into a cluster with `sqlrep mount`, and out again.
 
 use super::{Mounted, code, mount_command, named, number, open, path_on, run_under_mount};
-use crate::command::{is_root, run, sqlrep, without};
+use crate::harness::command::{is_root, run, sqlrep, without};
 use rusqlite::{Connection, OpenFlags, ffi};
 use serde_json::json;
 use std::fs::{self, File};

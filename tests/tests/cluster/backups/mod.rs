@@ -1,0 +1,11 @@
+//! Backups, restores, and whole databases as files.
+
+pub(crate) mod continuous;
+mod dump_warnings;
+mod encrypted_backups;
+mod files;
+mod litestream;
+mod replicate_exec;
+mod rewind;
+mod store_certificate;
+mod succession;

@@ -1,0 +1,5 @@
+//! Following a database's changes: the feed, webhooks and mirrors.
+
+mod change_stream;
+mod mirror;
+mod webhook;
