@@ -64,11 +64,11 @@ const BANNED: [(&str, &[&str], &str); 6] = [
         &[
             "crates/launcher/",
             "crates/fuse/src/neighbors.rs",
-            "crates/cli/src/files/mounted.rs",
+            "crates/cli/src/commands/files/mounted.rs",
             // A signal handler waits for the log, and can take no lock.
-            "crates/cli/src/logging/queue.rs",
-            "crates/cli/src/migration/database.rs",
-            "crates/cli/src/shell/connection.rs",
+            "crates/cli/src/output/logging/queue.rs",
+            "crates/cli/src/commands/migration/database.rs",
+            "crates/cli/src/commands/shell/connection.rs",
             "crates/extension/src/client.rs",
             "xtask/src/relay.rs",
         ],

@@ -4,6 +4,9 @@
 
 use std::process::ExitCode;
 
+/// The exit code that shells report for a process that Ctrl-C has ended.
+pub(crate) const INTERRUPTED: i32 = 130;
+
 /// The reason why the process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {

@@ -1,94 +1,45 @@
-//! The `sqlrep` command line: argument parsing, output and exit codes. The server itself is in
-//! `sqlrep-server`.
+//! The `sqlrep` binary: its commands, and the supervisor of the programs that it runs. The server
+//! itself is in `sqlrep-server`.
 //!
-//! | Command | Purpose |
+//! A module uses only those that follow it in this table.
+//!
+//! | Module | Contents |
 //! | --- | --- |
-//! | `sqlrep init` | Writes the configuration of a secure node |
-//! | `sqlrep node` | Runs a node |
-//! | `sqlrep cluster` | Runs a trial cluster on the local host |
-//! | `sqlrep rqlited` | Runs a node with rqlited's flags |
-//! | `sqlrep run`, `sqlrep library` | Preload or write out the SQLite extension |
-//! | `sqlrep mount` | Provides the database through FUSE |
-//! | `sqlrep health` | Checks a singleton's supervisor and its program |
-//! | `sqlrep copy-binary` | Copies the binary, as into a container's volume |
-//! | `sqlrep shell` | Runs SQL on a node |
-//! | `sqlrep changes` | Prints the change feed |
-//! | `sqlrep status` | Shows the status of a node and its cluster |
-//! | `sqlrep activity`, `cancel`, `statistics` | List, cancel and sum up statements |
-//! | `sqlrep nodes` | Lists or changes the members of a cluster |
-//! | `sqlrep settings` | Shows or changes the settings of a cluster |
-//! | `sqlrep db` | Lists, creates and changes the databases of a cluster |
-//! | `sqlrep password` | Hashes a password for the users file |
-//! | `sqlrep backup`, `sqlrep load` | Download and upload a whole database |
-//! | `sqlrep replicate` | Continuously backs up a SQLite file that another program writes |
-//! | `sqlrep restore`, `backups`, `databases` | Restore and list continuous backups |
-//! | `sqlrep rewind` | Returns a running cluster to an earlier state from its backup |
-//! | `sqlrep check` | Verifies a data directory, or that all nodes have identical data |
-//! | `sqlrep recover` | Recovers from quorum loss, or skips a log entry that crashes a node |
-//! | `sqlrep bench` | Runs benchmarks on the local host |
-//! | `sqlrep completions` | Prints the completions for a shell |
+//! | `command_line` | The list of commands, and the help |
+//! | `commands` | The arguments and the work of each command |
+//! | `supervisor` | Runs the program of `sqlrep mount` or of a singleton |
+//! | `client` | Selects a node, logs in and sends requests |
+//! | `output` | Results, messages, progress and logs |
+//! | `flags` | Flags and types of values that several commands share |
+//! | `exit` | The exit codes, which [`Exit`] lists |
 //!
-//! Each command's module defines its own arguments. Results go to standard output, and messages and
-//! logs to standard error. [`Exit`] lists the exit codes.
+//! Results go to standard output, and messages and logs to standard error.
 #![forbid(unsafe_code)]
 
-mod activity;
-mod address;
-mod arguments;
-mod bench;
-mod blocking_http;
-mod changes;
-mod check;
 mod client;
-mod cluster;
-mod copy_binary;
-mod db;
-mod each;
+mod command_line;
+mod commands;
 mod exit;
-mod files;
-mod flag_order;
-mod health;
-mod help;
-mod init;
-mod library;
-mod logging;
-mod migration;
-mod mount;
-mod node;
-mod nodes;
-mod package_files;
-mod password;
-mod profile;
-mod readable;
-mod recover;
-mod rejection;
-mod remote;
-mod replicas;
-mod rqlited;
-mod secrets;
-mod settings;
-mod shell;
-mod signals;
-mod singleton;
+mod flags;
+mod output;
 #[cfg(test)]
 mod source_commit;
-mod status;
 #[cfg(target_os = "linux")]
 mod supervisor;
-mod terminal;
-mod text;
-mod units;
-mod usage;
-mod users;
-mod version;
-mod waiting;
 
-pub use exit::Exit;
 #[doc(hidden)]
-pub use node::set_page_release;
+pub use commands::node::set_page_release;
+pub use exit::Exit;
 
-use arguments::{Command, Program};
 use clap::CommandFactory;
+use command_line::arguments::{Command, Program};
+use command_line::{flag_order, help};
+use commands::{
+    activity, backups, bench, changes, check, cluster, copy_binary, db, files, health, init,
+    library, mount, node, nodes, package_files, password, recover, rqlited, settings, shell,
+    status, users,
+};
+use output::{logging, usage};
 use sqlrep_disk::descriptors;
 use std::ffi::OsString;
 use std::path::Path;
@@ -111,7 +62,7 @@ impl Drop for FlushLog {
 
 /// Rewrites the spellings that clap can't express.
 fn normalize(program: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
-    replicas::normalize_dashes(flag_order::normalize(program, words))
+    backups::normalize_dashes(flag_order::normalize(program, words))
 }
 
 fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
@@ -156,11 +107,11 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Password => password::run(),
         Command::Backup(arguments) => files::backup(&arguments),
         Command::Load(arguments) => files::load(&arguments),
-        Command::Replicate(arguments) => replicas::replicate(&arguments),
-        Command::Restore(arguments) => replicas::restore(&arguments),
-        Command::Rewind(arguments) => replicas::rewind(&arguments),
-        Command::Backups(arguments) => replicas::backups(&arguments),
-        Command::Databases(arguments) => replicas::databases(&arguments),
+        Command::Replicate(arguments) => backups::replicate(&arguments),
+        Command::Restore(arguments) => backups::restore(&arguments),
+        Command::Rewind(arguments) => backups::rewind(&arguments),
+        Command::Backups(arguments) => backups::backups(&arguments),
+        Command::Databases(arguments) => backups::databases(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),

@@ -111,7 +111,7 @@ const BACKUP: Paths = &[
 const LITESTREAM: &[Paths] = &[
     BACKUP,
     &[
-        "crates/cli/src/replicas/",
+        "crates/cli/src/commands/backups/",
         "tests/replicas/",
         "xtask/src/replicas",
     ],
@@ -268,7 +268,7 @@ const SUITES: &[Suite] = &[
             "docker compose version && kind version && kubectl version --client && helm version",
         )
         .watches(&[&[
-            "crates/cli/src/node/",
+            "crates/cli/src/commands/node/",
             "crates/cli/src/supervisor/",
             "crates/core/src/cluster/",
             "deploy/",

@@ -1,7 +1,7 @@
 //! The events that concern a program from outside: signals, and the failure of its database.
 
 use super::program::Program;
-use crate::singleton::SIGNALS;
+use crate::flags::singleton::SIGNALS;
 use futures_util::future::{FutureExt, LocalBoxFuture, select_all};
 use rustix::process::Signal;
 use std::fs::File;

@@ -2,7 +2,7 @@
 
 use super::ACCEPT_PAUSE;
 use super::lease::View;
-use crate::health::Report;
+use crate::commands::health::Report;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -4,7 +4,7 @@
 mod caller;
 
 use super::deadline::Deadline;
-use crate::terminal;
+use crate::output::terminal;
 use caller::{Caller, read};
 use sqlrep_env::{Clock, Env};
 use sqlrep_extension::Error;

@@ -15,7 +15,7 @@ mod singleton;
 pub(crate) use lease::Lease;
 pub(crate) use program::check_program;
 
-use crate::singleton::SingletonOptions;
+use crate::flags::singleton::SingletonOptions;
 use events::{Events, Signals};
 use futures_util::future::LocalBoxFuture;
 use program::Program;

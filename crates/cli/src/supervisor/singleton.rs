@@ -6,7 +6,7 @@ use super::health::{self, Phase};
 use super::program::Program;
 use super::reaper::Reaper;
 use super::{Lease, Outcome, Subject};
-use crate::singleton::{Forward, SingletonOptions};
+use crate::flags::singleton::{Forward, SingletonOptions};
 use rustix::process::{Signal, getpid, set_child_subreaper};
 use sqlrep_extension::direct::DescriptorLimits;
 use sqlrep_pages_wire::singleton::GENERATION_VARIABLE;

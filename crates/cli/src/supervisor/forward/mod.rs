@@ -13,7 +13,7 @@ pub(super) use route::{on_this_machine, program_address};
 
 use super::ACCEPT_PAUSE;
 use super::lease::{Active, View};
-use crate::singleton::Forward;
+use crate::flags::singleton::Forward;
 use route::Client;
 use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Socket, Type};

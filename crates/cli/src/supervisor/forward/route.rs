@@ -1,6 +1,6 @@
 //! Chooses the address that a supervisor registers, and the one to which it forwards a client.
 
-use crate::singleton::Forward;
+use crate::flags::singleton::Forward;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;

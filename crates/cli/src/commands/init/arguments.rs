@@ -1,0 +1,189 @@
+//! The flags of `sqlrep init`.
+
+use super::addresses::{route_to, with_port};
+use super::authority::{NODE_DAYS, parse_name};
+use crate::client::profile::SYSTEM_DIRECTORY;
+use crate::commands::node::{HTTP_PORT, Mode, RAFT_PORT};
+use crate::flags::address::Address;
+use clap::{ArgGroup, Args, Subcommand};
+use std::path::{Path, PathBuf};
+
+/// Flags of `sqlrep init`.
+#[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true,
+    group(ArgGroup::new("cluster").args(["join", "restore"])))]
+pub(crate) struct InitArguments {
+    /// Name or IP address at which clients and other nodes reach this machine. The default port of
+    /// HTTPS is 4001. Default: with --join, the IP address that leads to that node
+    #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "cluster",
+          visible_aliases = ["addr", "http-addr"],
+          value_parser = |text: &str| with_port(text, HTTP_PORT))]
+    pub(super) address: Option<Address>,
+
+    /// Address at which other nodes reach this node. Default: --address, with the next port
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(super) raft_addr: Option<Address>,
+
+    /// Further names in the certificate, such as a load balancer's. Later machines get them too
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_name)]
+    pub(super) name: Vec<String>,
+
+    /// Add or replace a machine in the cluster of this node. The default port is 4002. Default:
+    /// begin a new cluster
+    #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',',
+          value_parser = |text: &str| with_port(text, RAFT_PORT))]
+    pub(super) join: Vec<Address>,
+
+    /// Rebuild a lost cluster from its backup, or from the one at URL. Use it on one machine, and
+    /// --join on the others
+    #[arg(long, value_name = "URL", alias = "restore-from", num_args = 0..=1, default_missing_value = "")]
+    pub(super) restore: Option<String>,
+
+    /// Replication mode, for all nodes. With --restore, it may differ from the old cluster's.
+    /// Default: the one in --secret, or page
+    #[arg(long)]
+    pub(super) mode: Option<Mode>,
+
+    /// The cluster's file cluster-secret, or - for standard input
+    #[arg(long, value_name = "FILE", requires = "cluster")]
+    pub(super) secret: Option<PathBuf>,
+
+    /// Destination of an encrypted continuous backup, for all nodes. Default: none
+    #[arg(long, value_name = "URL", conflicts_with = "join")]
+    pub(super) backup: Option<String>,
+
+    /// The backup's key, for all nodes. Default: the one in --secret, or a new one
+    #[arg(long, value_name = "FILE", conflicts_with = "join")]
+    pub(super) backup_key: Option<PathBuf>,
+
+    /// Let applications on this machine open the database at this path. Default: none
+    #[arg(long, value_name = "FILE")]
+    pub(super) mount: Option<PathBuf>,
+
+    /// Unix user of those applications, whose group gets access. Default: the node's user
+    #[arg(long, value_name = "USER", requires = "mount")]
+    pub(super) mount_user: Option<String>,
+
+    /// When BEGIN takes the write lock. immediate avoids most lock errors. Default: deferred
+    #[arg(long, value_name = "WHEN", requires = "mount", value_parser = ["deferred", "immediate"])]
+    pub(super) mount_begin: Option<String>,
+
+    /// Directory for the configuration
+    #[arg(long, value_name = "DIR", default_value = SYSTEM_DIRECTORY)]
+    pub(super) dir: PathBuf,
+
+    /// Directory for the node's data. Default: /var/lib/sqlrep, or data within another --dir
+    #[arg(long, value_name = "DIR")]
+    pub(super) data_dir: Option<PathBuf>,
+
+    #[command(subcommand)]
+    pub(super) renewal: Option<Renewal>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum Renewal {
+    /// Issue a new certificate for this machine, which a running node reloads
+    Certificate {
+        /// Names to add, such as a load balancer's
+        #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_name)]
+        name: Vec<String>,
+
+        /// Lifetime of the certificate. Apple's systems accept at most 824
+        #[arg(long, value_name = "N", default_value_t = NODE_DAYS,
+              value_parser = clap::value_parser!(u32).range(1..=i64::from(NODE_DAYS)))]
+        days: u32,
+
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Refresh cluster-secret from this machine's keys, users file and configuration
+    Secret(Place),
+    /// Show which keys the backup needs, or rotate them. A running node reloads its keys
+    BackupKey {
+        #[command(flatten)]
+        change: KeyChange,
+
+        #[command(flatten)]
+        place: Place,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+#[group(multiple = false)]
+pub(super) struct KeyChange {
+    /// Add a new key, which encrypts once the other voters have it. Use it on one machine
+    #[arg(long)]
+    pub(super) new: bool,
+
+    /// Add the keys in that machine's cluster-secret, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    pub(super) from: Option<PathBuf>,
+
+    /// Remove the old keys that no restore point of the continuous backup needs
+    #[arg(long)]
+    pub(super) prune: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct Place {
+    /// Directory of the configuration
+    #[arg(long, value_name = "DIR", default_value = SYSTEM_DIRECTORY)]
+    pub(super) dir: PathBuf,
+
+    /// The file cluster-secret, which is updated. Default: the one in --dir
+    #[arg(long, value_name = "FILE")]
+    pub(super) secret: Option<PathBuf>,
+}
+
+impl Place {
+    pub(super) fn secret_file(&self) -> PathBuf {
+        self.secret
+            .clone()
+            .unwrap_or_else(|| self.dir.join(super::SECRET))
+    }
+}
+
+impl InitArguments {
+    /// Returns whether the node runs as the systemd service.
+    pub(super) fn is_service(&self) -> bool {
+        self.dir == Path::new(SYSTEM_DIRECTORY)
+    }
+
+    /// Returns `--mode` as the configuration spells it.
+    pub(super) fn mode(&self) -> Option<String> {
+        self.mode.map(|mode| mode.to_node_mode().to_string())
+    }
+
+    /// Returns the addresses for clients and for other nodes.
+    pub(super) fn addresses(&self) -> Result<(Address, Address), String> {
+        let http = match &self.address {
+            Some(address) => address.clone(),
+            None => route_to(self.join.first().ok_or("a new machine needs --address")?)?,
+        };
+        let next = || format!("{}:{}", http.host(), u32::from(http.port()) + 1).parse();
+        let raft = self.raft_addr.clone().map_or_else(next, Ok)?;
+        if raft == http {
+            return Err(format!(
+                "{raft} would belong to two ports; choose another --raft-addr"
+            ));
+        }
+        if raft.is_loopback() && !self.join.iter().all(Address::is_loopback) {
+            return Err(format!(
+                "other machines can't reach {raft}; choose another --address"
+            ));
+        }
+        Ok((http, raft))
+    }
+
+    /// Returns the addresses of `--join`, so that one list can serve all machines.
+    pub(super) fn others(&self, own: &str) -> Result<Vec<String>, String> {
+        let mut others =
+            std::collections::BTreeSet::from_iter(self.join.iter().map(ToString::to_string));
+        match others.remove(own) && others.is_empty() {
+            true => Err(format!(
+                "--join names only this machine, {own}; name another member"
+            )),
+            false => Ok(Vec::from_iter(others)),
+        }
+    }
+}

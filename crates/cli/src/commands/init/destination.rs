@@ -1,0 +1,115 @@
+//! Looks at a backup's destination, so that a mistake is reported before any file is written.
+
+use super::SECRET;
+use super::config::{absolute, read_file};
+use crate::commands::backups::variable;
+use crate::commands::node::{FirstStart, FormError};
+use crate::output::terminal;
+use sqlrep_backup::databases::read_manifest;
+use sqlrep_backup::rotation::{self, KeyUse};
+use sqlrep_backup::{BackupError, BackupKey, Destination, Provenance, list_files};
+use sqlrep_env::Env;
+use std::path::Path;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+
+/// The variables of the systemd service.
+const SERVICE_VARIABLES: &str = "/etc/sqlrep.env";
+
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Validates a URL, or makes a path absolute.
+pub(super) fn normalize(flag: &str, url: &str) -> Result<String, String> {
+    Destination::parse(url, &variable).map_err(|error| format!("{flag}: {error}"))?;
+    match url.contains(':') {
+        true => Ok(url.to_owned()),
+        false => absolute(Path::new(url)),
+    }
+}
+
+/// Checks that a restore has a backup, that a new cluster has none, and that `key` decrypts it. The
+/// node repeats this, so a destination that can't be reached is only a warning.
+pub(super) fn check(
+    first: &FirstStart,
+    backup: Option<&str>,
+    key: Option<&str>,
+    is_service: bool,
+) -> Result<(), String> {
+    let url = match (first, backup) {
+        (FirstStart::Restore(url), _) => &**url,
+        (_, Some(url)) => url,
+        _ => return Ok(()),
+    };
+    let lookup = variables(is_service)?;
+    let is_join = matches!(first, FirstStart::Join(_));
+    let inspect = async {
+        let key = key.map(|key| BackupKey::parse(key, "")).transpose()?;
+        let store = Destination::parse(url, &lookup)?
+            .with_key(key.as_ref())
+            .open()?;
+        if *first == FirstStart::Form {
+            return Ok(match list_files(&*store).await?.is_empty() {
+                true => Ok(()),
+                false => Err(FormError::HasBackup(store.name()).to_string()),
+            });
+        }
+        if Provenance::read(&store).await?.owner.is_none() && !is_join {
+            return Ok(Err(format!("{} has no backup to restore", store.name())));
+        }
+        // During a rotation, the list of databases can have a newer key than the default database.
+        read_manifest(&*store, None, Env::real().clock).await?;
+        Ok(Ok(()))
+    };
+    let why = match runtime()?.block_on(async { tokio::time::timeout(WAIT_MAX, inspect).await }) {
+        Ok(Ok(result)) => return result,
+        Ok(Err(error @ BackupError::Key { .. })) => {
+            return Err(format!(
+                "{error}. If the key has been rotated, use the current {SECRET}"
+            ));
+        }
+        // A node can join without its backup, and then reports that itself.
+        _ if is_join => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no result within {WAIT_MAX:?}"),
+    };
+    terminal::note(&format!(
+        "warning: failed to read the backup's destination, which the node needs for its first start: {why}\n"
+    ));
+    Ok(())
+}
+
+/// Returns what the backup at `url` needs each of the identities in `keys` for.
+pub(super) fn key_uses(url: &str, keys: &str, is_service: bool) -> Result<Vec<KeyUse>, String> {
+    let lookup = variables(is_service)?;
+    let uses = runtime()?.block_on(async {
+        let key = BackupKey::parse(keys, "")?;
+        let store = Destination::parse(url, &lookup)?
+            .with_key(Some(&key))
+            .open()?;
+        rotation::key_uses(&store, Env::real().clock).await
+    });
+    uses.map_err(|error| error.to_string())
+}
+
+/// Returns a function that looks up the node's environment variables.
+fn variables(is_service: bool) -> Result<impl Fn(&str) -> Option<String>, String> {
+    let has_file = is_service && Path::new(SERVICE_VARIABLES).exists();
+    let file = has_file
+        .then(|| read_file(SERVICE_VARIABLES))
+        .transpose()?
+        .unwrap_or_default();
+    Ok(move |name: &str| {
+        let value = file
+            .lines()
+            .rev()
+            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
+        value
+            .map(|it| it.trim_matches(['"', '\'']).to_owned())
+            .or_else(|| variable(name))
+    })
+}
+
+fn runtime() -> Result<Runtime, String> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| error.to_string())
+}

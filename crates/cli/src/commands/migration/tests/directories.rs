@@ -1,0 +1,174 @@
+//! The layouts of directories, and the record of their migrations.
+
+use super::{Local, assert_fails};
+use crate::commands::migration::history::History;
+use tempfile::TempDir;
+
+const LOG: &str = "SELECT group_concat(name, ' ') FROM log";
+const RECORD: &str = "SELECT group_concat(name, ' ') FROM _sqlrep_migrations";
+
+/// Creates scripts that log their names. A journal lists `1_b` and then `1_a`.
+fn directory(names: &str) -> TempDir {
+    let directory = TempDir::new().unwrap();
+    for name in names.split(' ') {
+        let script = format!(
+            "CREATE TABLE IF NOT EXISTS log(name); INSERT INTO log VALUES ('{}')",
+            name.replace('\'', "''")
+        );
+        let journal = "\u{feff}{\"entries\": [{\"idx\": 0, \"tag\": \"1_b\"}, {\"tag\": \"1_a\"}]}";
+        write(
+            &directory,
+            name,
+            if name.ends_with(".json") {
+                journal
+            } else {
+                &script
+            },
+        );
+    }
+    directory
+}
+
+fn write(directory: &TempDir, name: &str, text: &str) {
+    let path = directory.path().join(name);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, text).unwrap();
+}
+
+fn run(database: &Local, files: &TempDir, baseline: Option<&str>) -> Result<String, String> {
+    Ok(History::read(files.path(), baseline)?
+        .run(database, false)?
+        .text)
+}
+
+#[test]
+fn each_layout_runs_in_order_and_once_even_if_responses_are_lost() {
+    for (scripts, others) in [
+        ("0001_it's.sql 0002_b.SQL", "README.md embed.go old/1_x.sql"),
+        (
+            "2_a.sql 2a_a.sql 10.sql",
+            "2_a.sql~ ._2_a.sql #2_a.sql# 10.sql.orig",
+        ),
+        ("9_a.up.sql 10_b.up.sql", "9_a.down.sql 10_b.DOWN.sql"),
+        ("1_b.sql 1_a.sql", "meta/_journal.json meta/1_snapshot.json"),
+        (
+            "20260101120000_b/migration.sql 20260102120000_a/migration.sql",
+            "20260101120000_b/snapshot.json 20260101120000_b/down.sql",
+        ),
+    ] {
+        let files = directory(&format!("{scripts} {others}"));
+        for repeats in [false, true] {
+            let database = Local {
+                repeats,
+                ..Local::new(false, "")
+            };
+            run(&database, &files, None).unwrap();
+            assert!(
+                run(&database, &files, None)
+                    .unwrap()
+                    .starts_with("already at")
+            );
+            assert_eq!(database.value(LOG), scripts);
+        }
+    }
+}
+
+#[test]
+fn an_unknown_layout_is_rejected() {
+    for (names, error) in [
+        ("README.md up/1_a.sql", "found no migrations"),
+        ("1_a.sql seed.sql", "seed.sql doesn't begin with a number"),
+        ("V1__a.sql", "doesn't begin with a number"),
+        ("01_a.sql 1_b.sql", "the same number"),
+        ("1_a_up.sql 1_a_down.sql", "the same number"),
+        ("1_a.sql 2_b.go", "2_b.go has a number"),
+        ("1_a.sql 2_b.sql.txt", "has a number"),
+        ("1_a/up.sql", "1_a has a number"),
+        ("1_a/migration.sql 1_a/data.sql", "wouldn't run"),
+        ("1_a.up.sql 2_b.sql", "different layouts"),
+        ("meta/_journal.json 1_a.sql", "1_b.sql is missing"),
+        (
+            "meta/_journal.json 1_a.sql 1_b.sql 2.sql",
+            "doesn't list 2.sql",
+        ),
+    ] {
+        assert_fails(History::read(directory(names).path(), None), error);
+    }
+}
+
+#[test]
+fn a_rejected_script_changes_nothing_and_a_failed_one_keeps_the_earlier_ones() {
+    let (database, files) = (&Local::new(false, ""), &directory("1.sql 3.sql"));
+    write(
+        files,
+        "2.sql",
+        "-- +goose Up\n-- +goose Down\nDROP TABLE log",
+    );
+    assert_fails(run(database, files, None), "2.sql: line 2: this section");
+    assert_eq!(database.value("PRAGMA schema_version"), 0);
+    write(files, "2.sql", "DELETE FROM log;\nDROP TABLE x");
+    let error = "2.sql: line 2: no such table: x (the migrations up to 1.sql stay applied)";
+    assert_fails(run(database, files, None), error);
+    assert_eq!([LOG, RECORD].map(|it| database.value(it)), ["1.sql"; 2]);
+    write(files, "2.sql", "-- nothing");
+    assert_eq!(run(database, files, None).unwrap(), "applied 2.sql, 3.sql");
+    assert!(database.warnings.take().contains("2.sql has no statements"));
+}
+
+#[test]
+fn a_directory_that_contradicts_the_record_runs_nothing() {
+    let database = &Local::new(false, "");
+    let migrate = |names, baseline| run(database, &directory(names), baseline);
+    migrate("1.sql 3.sql", None).unwrap();
+    assert_fails(migrate("1.sql 2.sql 3.sql", None), "lacks 2.sql, but has");
+    assert_fails(
+        migrate("1.sql 3_renamed.sql", None),
+        "has 3.sql, which isn't",
+    );
+    assert_fails(
+        migrate("1.sql 3.sql 4.sql", Some("4")),
+        "before the baseline",
+    );
+    migrate("1.sql", None).unwrap();
+    assert!(database.warnings.take().contains("has 3.sql, which isn't"));
+    assert_eq!(database.value(LOG), "1.sql 3.sql");
+}
+
+#[test]
+fn a_database_with_tables_needs_a_baseline() {
+    let files = &directory("01_a.sql 02_b.sql");
+    for (baseline, log) in [
+        ("none", Some("01_a.sql 02_b.sql")),
+        ("1", Some("02_b.sql")),
+        ("01_a", Some("02_b.sql")),
+        ("migrations/02_b.sql", None),
+    ] {
+        let database = &Local::new(false, "CREATE TABLE log(name)");
+        assert_fails(run(database, files, None), "pass --baseline");
+        assert_fails(run(database, files, Some("3")), "matches no migration");
+        for baseline in [Some(baseline), Some(baseline), None] {
+            run(database, files, baseline).unwrap();
+        }
+        assert_eq!(database.value(LOG).as_str(), log);
+        assert_eq!(database.value(RECORD), "01_a.sql 02_b.sql");
+    }
+    let empty = run(&Local::new(false, ""), files, Some("1"));
+    assert_eq!(empty.unwrap(), "applied 01_a.sql, 02_b.sql");
+}
+
+#[test]
+fn neither_a_dry_run_nor_a_failure_records_the_baseline() {
+    let (database, files) = (&Local::new(false, "CREATE TABLE t(x)"), &directory("3.sql"));
+    write(files, "1.sql", "VACUUM");
+    write(files, "2.sql", "CREATE TABLE t(x)");
+    let dry = History::read(files.path(), Some("1"))
+        .unwrap()
+        .run(database, true);
+    assert_eq!(
+        dry.unwrap().text,
+        "would record the baseline 1.sql; would apply 2.sql, 3.sql"
+    );
+    assert_fails(run(database, files, Some("1")), "already exists");
+    let done = run(database, files, Some("2"));
+    assert_eq!(done.unwrap(), "recorded the baseline 2.sql; applied 3.sql");
+}

@@ -1,0 +1,168 @@
+//! The statements of a script, and its foreign keys.
+
+use super::{Local, assert_fails};
+use crate::commands::migration::version::Versioned;
+
+const ON: &str = "PRAGMA foreign_keys=ON;";
+const OFF: &str = "PRAGMA foreign_keys=OFF;";
+const UNRELATED: &str = "DROP TABLE IF EXISTS cache; CREATE TABLE cache(x);";
+const FAMILY: &str = "CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES (1);
+    CREATE TABLE c(p REFERENCES p ON DELETE CASCADE); INSERT INTO c VALUES (1);";
+
+fn run(database: &Local, script: &str) -> Result<String, String> {
+    Ok(Versioned::read(script.as_bytes(), 0, 1)?
+        .run(database, false)?
+        .text)
+}
+
+/// Runs a script, and returns how new violations have affected it.
+fn verdict(database: &Local, script: &str) -> &'static str {
+    let result = run(database, script);
+    assert_eq!(
+        database.value("PRAGMA user_version"),
+        i32::from(result.is_ok())
+    );
+    match (result, &*database.warnings.take()) {
+        (Ok(_), "") => "passes",
+        (Ok(_), warning) if warning.contains("without a parent") => "warns",
+        (Err(why), "") if why.contains("without a parent") => "fails",
+        other => panic!("{script}: {other:?}"),
+    }
+}
+
+#[test]
+fn a_script_that_one_transaction_would_change_is_rejected() {
+    for (script, error) in [
+        ("-- nothing", "no statements"),
+        ("BEGIN; DROP TABLE t;", "without a COMMIT"),
+        ("DROP TABLE t;\nROLLBACK", "line 2: a migration can't"),
+        (
+            "PRAGMA foreign_keys=1;\nDELETE FROM t; PRAGMA main.[Foreign_Keys](0); SELECT 1",
+            "line 2: this statement needs",
+        ),
+        ("PRAGMA foreign_keys=of", "ON or OFF"),
+        ("PRAGMA user_version=7", "differs"),
+    ] {
+        assert_fails(Versioned::read(script.as_bytes(), 0, 1), error);
+    }
+}
+
+#[test]
+fn the_steps_run_once_and_report_violated_foreign_keys() {
+    let database = &Local::new(false, FAMILY);
+    let orphan = "DELETE FROM p;\nPRAGMA foreign_key_check(\"c\")";
+    assert_fails(run(database, orphan), "line 2: rows violate a foreign key");
+    let script = "\u{feff}BEGIN;\r\nCREATE TABLE t(x); PRAGMA foreign_key_check; END;";
+    let dry = Versioned::read(script.as_bytes(), 0, 1)
+        .unwrap()
+        .run(database, true);
+    assert_eq!(dry.unwrap().text, "would migrate to version 1");
+    assert_eq!(run(database, script).unwrap(), "migrated to version 1");
+    assert_eq!(run(database, script).unwrap(), "already at version 1");
+}
+
+#[test]
+fn a_rebuild_keeps_the_rows_that_refer_to_the_table() {
+    let rebuild = "CREATE TABLE n(id PRIMARY KEY); INSERT INTO n SELECT * FROM p;
+        DROP TABLE `P`; ALTER TABLE n RENAME TO p;";
+    let create = "CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES (1);";
+    for (script, expected, rows) in [
+        (rebuild.to_owned(), "passes", 1),
+        (format!("DROP TABLE p; {create}"), "passes", 1),
+        (format!("{OFF}{ON}{rebuild}"), "passes", 1),
+        (format!("SELECT 1;{OFF}{rebuild}{ON}{rebuild}"), "passes", 1),
+        (
+            format!("{rebuild}{ON} INSERT INTO c VALUES (2)"),
+            "fails",
+            1,
+        ),
+        (
+            format!("ALTER TABLE p RENAME TO o; {create} DROP TABLE o"),
+            "fails",
+            1,
+        ),
+        (format!("{ON} DELETE FROM p;{OFF}"), "passes", 0),
+    ] {
+        let database = Local::new(true, FAMILY);
+        assert_eq!(verdict(&database, &script), expected, "{script}");
+        assert_eq!(database.value("SELECT count(*) FROM c"), rows, "{script}");
+    }
+}
+
+#[test]
+fn violations_fail_a_script_only_if_the_command_has_turned_the_keys_off() {
+    let (delete, index) = ("DELETE FROM p;", "CREATE INDEX i ON c(p)");
+    for (script, expected) in [
+        (delete.to_owned(), ["passes", "warns"]),
+        (format!("{UNRELATED}{delete}"), ["fails", "warns"]),
+        (format!("{delete}{OFF}{index}"), ["fails", "warns"]),
+        (format!("{OFF}{UNRELATED}{delete}{ON}{index}"), ["warns"; 2]),
+        (
+            format!("{ON} DROP TABLE p; CREATE TABLE p(id PRIMARY KEY)"),
+            ["fails"; 2],
+        ),
+        (
+            format!("{OFF} ALTER TABLE c ADD q REFERENCES p DEFAULT 5"),
+            ["warns"; 2],
+        ),
+    ] {
+        let found = [true, false].map(|enforces| verdict(&Local::new(enforces, FAMILY), &script));
+        assert_eq!(found, expected, "{script}");
+    }
+}
+
+#[test]
+fn only_new_violations_count() {
+    let schema = format!(
+        "{FAMILY} INSERT INTO c(rowid, p) VALUES (50, 9);
+        CREATE TABLE pair(a TEXT COLLATE NOCASE, b TEXT, PRIMARY KEY (b, a));
+        CREATE TABLE [it's \"w\"](id PRIMARY KEY, x INT, y, FOREIGN KEY (x, y) REFERENCES pair)
+            WITHOUT ROWID;
+        INSERT INTO pair VALUES ('a', '1'), ('a', '02');
+        INSERT INTO [it's \"w\"] VALUES (1, 7, 'a');
+        CREATE TABLE lost(x REFERENCES gone(id)); INSERT INTO lost VALUES (x'ff')"
+    );
+    let rebuild = "CREATE TABLE n(q INT REFERENCES P(ID), r REFERENCES p);
+        INSERT INTO n(q) SELECT p FROM c; DROP TABLE c; ALTER TABLE n RENAME TO C";
+    for (change, is_new) in [
+        ("", false),
+        (rebuild, false),
+        (
+            "ALTER TABLE c RENAME TO d; ALTER TABLE p RENAME TO q",
+            false,
+        ),
+        (
+            "INSERT INTO [it's \"w\"] VALUES (2, 1, 'A'), (3, 8, NULL)",
+            false,
+        ),
+        ("UPDATE c SET p = '9' WHERE p = 9", false),
+        ("INSERT INTO c VALUES (9)", true),
+        ("INSERT INTO lost VALUES (1)", true),
+        ("DROP TABLE p", true),
+        // These leave the number of violations unchanged.
+        ("UPDATE p SET id = 9", true),
+        ("UPDATE c SET p = 8 WHERE p = 9", true),
+        ("UPDATE [it's \"w\"] SET x = 2", true),
+    ] {
+        let script = format!("{UNRELATED}{change}");
+        let found = [true, false].map(|enforces| verdict(&Local::new(enforces, &schema), &script));
+        let expected = if is_new {
+            ["fails", "warns"]
+        } else {
+            ["passes"; 2]
+        };
+        assert_eq!(found, expected, "{change}");
+    }
+}
+
+#[test]
+fn a_key_that_sqlite_cannot_check_is_reported() {
+    let schema = "CREATE TABLE p(x); CREATE TABLE c(x REFERENCES p(x))";
+    let database = Local::new(true, schema);
+    assert_fails(
+        run(&database, UNRELATED),
+        "check foreign keys: foreign key mismatch",
+    );
+    run(&database, &format!("{OFF}{UNRELATED}")).unwrap();
+    assert!(database.warnings.take().contains("foreign key mismatch"));
+}

@@ -1,0 +1,215 @@
+//! The `--mount*` flags, which let applications open the cluster's database as a file.
+
+use super::arguments::NodeArguments;
+use crate::flags::text::from_text;
+use clap::ValueEnum;
+use serde::{Deserialize, Deserializer};
+use sqlrep_server::{BeginMode, Mount, MountReads};
+use sqlrep_service::catalog::{DEFAULT_DATABASE, check_name};
+use sqlrep_user_file::paths::locate;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+/// The value of `--mount-reads`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Reads {
+    /// A read sees every write that has completed on any node
+    Linearizable,
+    /// The same without a round trip, if the machines' clock rates differ by at most 10%
+    Lease,
+    /// A read sees this node's database, without a round trip
+    Local,
+}
+
+/// The value of `--mount-begin`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Begin {
+    /// At its first write, as in SQLite
+    Deferred,
+    /// At its first statement, as with BEGIN IMMEDIATE
+    Immediate,
+}
+
+/// The value of `--mount-commits`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Commits {
+    /// A writer begins once the previous commit is durable
+    Separate,
+    /// A writer begins at once, and can see a commit that is lost with its node
+    Chained,
+}
+
+/// The value of `--mount-mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct FileMode(u32);
+
+impl FromStr for FileMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // Connecting to a socket requires the permission to write, even for a read-only mount.
+        match u32::from_str_radix(text, 8) {
+            Ok(mode @ (0o600 | 0o660 | 0o666)) => Ok(Self(mode)),
+            _ => Err(format!(
+                "invalid mode {text:?}: expected 0600, 0660 or 0666"
+            )),
+        }
+    }
+}
+
+from_text!(FileMode);
+
+/// The value of `--mount-database` or `--mirror-database`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct NamedPath {
+    pub(super) name: String,
+    pub(super) path: PathBuf,
+}
+
+impl FromStr for NamedPath {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, path) = text.split_once('=').ok_or("expected NAME=FILE")?;
+        if name != DEFAULT_DATABASE {
+            check_name(name).map_err(|error| error.to_string())?;
+        }
+        let (name, path) = (name.to_owned(), path.into());
+        Ok(Self { name, path })
+    }
+}
+
+from_text!(NamedPath);
+
+impl NamedPath {
+    /// Returns whether `file`, as a value of `--init-from`, moves into this named database.
+    fn takes(&self, file: &Path) -> bool {
+        self.name != DEFAULT_DATABASE
+            && locate(file).is_some()
+            && locate(file) == locate(&self.path)
+    }
+}
+
+/// Reads a key that has a path or a list of paths.
+pub(super) fn one_or_several<'de, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Vec<PathBuf>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a path or a list of paths")]
+    enum Paths {
+        One(PathBuf),
+        Several(Vec<PathBuf>),
+    }
+    Ok(match Paths::deserialize(value)? {
+        Paths::One(path) => vec![path],
+        Paths::Several(paths) => paths,
+    })
+}
+
+/// Returns the `--init-from` of the default database.
+pub(super) fn seed_file(arguments: &NodeArguments) -> Result<Option<PathBuf>, String> {
+    let named = arguments
+        .mount_database
+        .iter()
+        .chain(&arguments.mount_database_read_only);
+    let mut files = arguments
+        .init_from
+        .iter()
+        .filter(|file| !named.clone().any(|it| it.takes(file)));
+    match (files.next(), files.next()) {
+        (Some(one), Some(other)) => Err(format!(
+            "--init-from has both {} and {} for the default database; every other file must be the \
+             path of a --mount-database",
+            one.display(),
+            other.display()
+        )),
+        (file, _) => Ok(file.cloned()),
+    }
+}
+
+/// Maximum time for which a working transaction keeps the writer without `--mount-writer-timeout`.
+const WORKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+
+pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
+    let timeout = arguments.mount_writer_timeout.map(|period| period.0);
+    if timeout.is_some_and(|timeout| timeout.is_zero()) {
+        return Err("--mount-writer-timeout is 0; it must be positive".to_owned());
+    }
+    let mount = |path: &PathBuf, read_only: bool| {
+        let mut mount = Mount::new(path);
+        mount.read_only = read_only;
+        if arguments.mount_reads == Some(Reads::Local) {
+            mount.reads = MountReads::Local;
+        }
+        mount.leases = arguments.mount_reads == Some(Reads::Lease);
+        mount.chains = arguments.mount_commits == Some(Commits::Chained);
+        if arguments.mount_begin == Some(Begin::Immediate) && !read_only {
+            mount.begin = BeginMode::Immediate;
+        }
+        mount.permissions = arguments
+            .mount_mode
+            .map_or(mount.permissions, |mode| mode.0);
+        match timeout {
+            Some(timeout) => mount.writer_timeout = timeout,
+            None => mount.working_timeout = WORKING_TIMEOUT,
+        }
+        mount
+    };
+    let writable = arguments.mount.iter().map(|path| mount(path, false));
+    let read_only = arguments.mount_read_only.iter();
+    let read_only = read_only.map(|path| mount(path, true));
+    let named = |(named, read_only): (&NamedPath, bool)| {
+        let mut mount = mount(&named.path, read_only);
+        mount.database = Some(named.name.clone()).filter(|name| name != DEFAULT_DATABASE);
+        mount.moves_in = arguments.init_from.iter().any(|file| named.takes(file));
+        mount
+    };
+    let further = arguments.mount_database.iter().map(|it| (it, false));
+    let further = further.chain(
+        arguments
+            .mount_database_read_only
+            .iter()
+            .map(|it| (it, true)),
+    );
+    let directory = arguments.mount_dir.iter();
+    let directory = directory.map(|path| mount(&Mount::of_directory(path).path, false));
+    Ok(writable
+        .chain(read_only)
+        .chain(further.map(named))
+        .chain(directory)
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_only_mount_shares_the_options_but_never_takes_the_writer() {
+        let arguments = NodeArguments {
+            mount: Some("a".into()),
+            mount_read_only: Some("b".into()),
+            mount_reads: Some(Reads::Local),
+            mount_begin: Some(Begin::Immediate),
+            mount_mode: "660".parse().ok(),
+            ..NodeArguments::default()
+        };
+        let summary = |it: Mount| (it.read_only, it.reads, it.begin, it.permissions);
+        assert_eq!(
+            Vec::from_iter(mounts(&arguments).unwrap().into_iter().map(summary)),
+            [
+                (false, MountReads::Local, BeginMode::Immediate, 0o660),
+                (true, MountReads::Local, BeginMode::Deferred, 0o660),
+            ]
+        );
+        assert!(mounts(&NodeArguments::default()).unwrap().is_empty());
+        for invalid in ["0644", "rw", "", "4660"] {
+            assert!(invalid.parse::<FileMode>().is_err(), "{invalid}");
+        }
+    }
+}

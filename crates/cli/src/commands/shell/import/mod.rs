@@ -1,0 +1,190 @@
+//! `.import FILE TABLE`: inserts the rows of a CSV or TSV file through the shell's connection.
+//!
+//! | file | method |
+//! | --- | --- |
+//! | one batch | one transaction |
+//! | larger, for a new table | batches fill a staging table, which is then renamed |
+//! | larger, for an existing table | batches fill a staging table, which one transaction copies |
+//!
+//! Other clients can write between the batches, and never wait for the file or the network.
+//!
+//! Invariant: a failed import changes nothing, unless the copy exceeds the cluster's limits for one
+//! transaction. The rows are then copied in several transactions, after a warning, and an error
+//! reports which rows were imported.
+
+mod batches;
+mod columns;
+mod insert;
+mod review;
+
+use super::format::Rows;
+use super::session::ShellError;
+use crate::output::progress::Progress;
+use batches::{Batch, Batches};
+use columns::Mapping;
+use insert::{Insert, Source};
+use rusqlite::types::Value;
+use sqlrep_lexer::quote;
+use sqlrep_script::{ScriptError, Table, TableOptions};
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
+
+/// Size of the rows in one request. It is well below the smallest default request limit, 1 MiB.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// The arguments of `.import`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Import {
+    pub(super) file: PathBuf,
+    pub(super) table: String,
+    /// Number of lines to skip at the start of the file.
+    pub(super) skip: u64,
+    /// Whether the delimiter is a comma, instead of being detected.
+    pub(super) is_csv: bool,
+    /// Whether the first row is data, even if it contains column names.
+    pub(super) no_header: bool,
+}
+
+/// The connection that receives the rows. Tests implement this trait with plain SQLite.
+pub(super) trait Database {
+    /// Runs one statement with text parameters.
+    fn run(&mut self, sql: &str, parameters: &[&str]) -> Result<Rows, ShellError>;
+    fn supports_transactions(&self) -> bool;
+    fn is_autocommit(&self) -> bool;
+    /// Returns a random number, to make the name of the staging table unique.
+    fn random(&self) -> u64;
+    fn warn(&self, text: &str);
+}
+
+/// Puts a location, such as a file or a line, before the message of an error.
+fn with_prefix(prefix: &str, error: ShellError) -> ShellError {
+    ShellError::Command(format!("{prefix}: {error}"))
+}
+
+fn file_error(error: ScriptError) -> ShellError {
+    let hint = match error {
+        ScriptError::Fields { expected: 1, .. } => "; use --skip N if the file begins with a title",
+        _ => "",
+    };
+    ShellError::Command(format!("{error}{hint}"))
+}
+
+impl Import {
+    pub(super) fn run(&self, database: &mut impl Database) -> Result<(), ShellError> {
+        let mut import = || {
+            let file = File::open(&self.file)?;
+            let progress = Progress::new("sent", Some(file.metadata()?.len()));
+            self.run_on(database, file, progress, BATCH_BYTES)
+        };
+        import().map_err(|error| with_prefix(&self.file.display().to_string(), error))
+    }
+
+    fn run_on(
+        &self,
+        database: &mut impl Database,
+        file: impl Read,
+        progress: Progress,
+        batch_bytes: usize,
+    ) -> Result<(), ShellError> {
+        let mut options = TableOptions::default();
+        options.skip_lines = self.skip;
+        options.delimiter = self.is_csv.then_some(b',');
+        let mut table = Table::with_options(file, options).map_err(file_error)?;
+        let mapping = Mapping::find(database, self, &mut table)?;
+        let mut batches = Batches::new(table, &mapping, progress, batch_bytes);
+        let first = batches.next_batch()?;
+        if first.is_last {
+            let insert = Insert::new(&self.table, &mapping, Source::Batch(&first.json));
+            insert.atomically(database, batches.lines())?;
+        } else {
+            warn_about_staging_tables(database)?;
+            let staging = format!("_import_{:016x}", database.random());
+            let imported = self.run_staged(database, &staging, &mapping, first, &mut batches);
+            if let Err(error) = database.run(&format!("DROP TABLE IF EXISTS {staging}"), &[]) {
+                database.warn(&format!("failed to drop the table {staging}: {error}"));
+            }
+            imported?;
+        }
+        if mapping.may_have_title {
+            database.warn(&format!(
+                "the first row names no column of {}, so it was imported as data",
+                self.table
+            ));
+        }
+        for warning in batches.review().warnings() {
+            database.warn(&warning);
+        }
+        Ok(())
+    }
+
+    fn run_staged(
+        &self,
+        database: &mut impl Database,
+        staging: &str,
+        mapping: &Mapping,
+        mut batch: Batch,
+        batches: &mut Batches<'_, impl Read>,
+    ) -> Result<(), ShellError> {
+        let will_rename = match &mapping.definition {
+            Some(definition) => create_if_renamable(database, staging, definition)?,
+            None => false,
+        };
+        if !will_rename {
+            database.run(&Source::create_staging(staging), &[])?;
+        }
+        loop {
+            let source = Source::Batch(&batch.json);
+            match will_rename {
+                true => Insert::new(staging, mapping, source).run(database, batches.lines())?,
+                false => source.append_to_staging(database, staging)?,
+            }
+            if batch.is_last {
+                break;
+            }
+            batch = batches.next_batch()?;
+        }
+        if will_rename {
+            let rename = format!("ALTER TABLE {staging} RENAME TO {}", quote(&self.table));
+            return database.run(&rename, &[]).map(drop);
+        }
+        let insert = Insert::new(&self.table, mapping, Source::Staging(staging));
+        insert.in_few_transactions(database, batches.lines(), batches.count())
+    }
+}
+
+/// Names the staging tables of other imports. They aren't dropped, because those imports may still
+/// be running.
+fn warn_about_staging_tables(database: &mut impl Database) -> Result<(), ShellError> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?";
+    let pattern = format!("_import_{}*", "[0-9a-f]".repeat(16));
+    for row in database.run(sql, &[&pattern])?.values {
+        if let [Value::Text(name)] = &row[..] {
+            database.warn(&format!(
+                "the table {name} belongs to another import; drop it if that import was interrupted"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Creates a table, unless it couldn't be renamed later. SQLite rejects every rename while a view
+/// or trigger refers to a missing table, such as the one that is being imported.
+fn create_if_renamable(
+    database: &mut impl Database,
+    name: &str,
+    definition: &str,
+) -> Result<bool, ShellError> {
+    database.run(&format!("CREATE TABLE {name}_new {definition}"), &[])?;
+    match database.run(&format!("ALTER TABLE {name}_new RENAME TO {name}"), &[]) {
+        Ok(_) => Ok(true),
+        Err(ShellError::Sql(_)) => {
+            database.run(&format!("DROP TABLE {name}_new"), &[])?;
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests;
