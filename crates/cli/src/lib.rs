@@ -72,7 +72,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         let words = args.iter().skip(1);
         let words: Vec<String> = words.map(|word| word.to_string_lossy().into()).collect();
         descriptors::raise_limit();
-        return rqlited::run(&words);
+        return rqlited::run(&words, Program::command);
     }
     let command = help::complete(Program::command());
     let words = normalize(&command, args);
@@ -86,8 +86,8 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
     }
     match program.command {
         Command::Init(arguments) => init::run(&arguments),
-        Command::Node(command) => node::run(&command),
-        Command::Rqlited { words } => rqlited::run(&words),
+        Command::Node(command) => node::run(&command, Program::command),
+        Command::Rqlited { words } => rqlited::run(&words, Program::command),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Run(arguments) => library::run(&arguments),
         Command::Library(arguments) => library::library(&arguments),

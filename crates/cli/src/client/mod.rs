@@ -3,6 +3,7 @@
 pub(crate) mod blocking_http;
 pub(crate) mod each;
 mod node;
+pub(crate) mod password;
 pub(crate) mod profile;
 mod rejection;
 pub(crate) mod remote;

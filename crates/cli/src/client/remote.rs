@@ -1,8 +1,8 @@
 //! The flags that select a node and authenticate to it, shared by all client commands.
 
 use crate::client::node::{Client, ClientAuth, Target};
+use crate::client::password;
 use crate::client::profile::Profile;
-use crate::commands::password;
 use crate::exit::Exit;
 use crate::output::terminal;
 use clap::Args;

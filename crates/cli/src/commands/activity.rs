@@ -2,8 +2,9 @@
 
 use crate::client::remote::NodeAddress;
 use crate::client::{Client, ClientError, check_status};
-use crate::commands::status::text_at;
 use crate::exit::Exit;
+use crate::output::json::text_at;
+use crate::output::table::table;
 use crate::output::terminal;
 use clap::Args;
 use hyper::StatusCode;
@@ -97,16 +98,6 @@ pub(crate) fn warn_about_missing(body: &Value, list: &str) {
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
-}
-
-pub(crate) fn table<const N: usize>(
-    header: [&str; N],
-    rows: impl Iterator<Item = [String; N]>,
-) -> String {
-    let mut table = comfy_table::Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(header).add_rows(rows);
-    format!("{}\n", table.trim_fmt())
 }
 
 /// Formats a number of milliseconds.

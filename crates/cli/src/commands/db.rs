@@ -2,11 +2,12 @@
 
 use crate::client::remote::NodeAddress;
 use crate::client::{Client, ClientError, check_status, path_segment};
-use crate::commands::backups::{parse_time, plain_table};
+use crate::commands::backups::parse_time;
 use crate::commands::migration::{self, MigrateArguments};
 use crate::exit::Exit;
 use crate::flags::units::Size;
 use crate::output::readable::Units;
+use crate::output::table::plain;
 use crate::output::terminal::{self, escape_control};
 use crate::output::waiting;
 use clap::{Args, Subcommand, ValueEnum};
@@ -301,7 +302,7 @@ fn format_list(all: &Value, units: Units) -> String {
     for column in table.column_iter_mut().skip(2).take(2) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    plain_table(&table)
+    plain(&table)
 }
 
 #[cfg(test)]

@@ -3,40 +3,25 @@
 
 use crate::client::blocking_http::{Connections, TimeLimit};
 use crate::exit::Exit;
+use crate::flags::singleton::SOCKET_VARIABLE;
 use crate::flags::units::Period;
 use crate::output::terminal;
 use clap::Args;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Request, Uri};
-use serde::{Deserialize, Serialize};
 use sqlrep_access::{Connector, Trust};
 use sqlrep_launcher::Process;
 use std::error::Error;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const SOCKET_VARIABLE: &str = "SQLREP_HEALTH_SOCKET";
-
 const REPORT_BYTES_MAX: u64 = 4096;
-
-/// The line of JSON that a supervisor writes to each connection.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(tag = "state", rename_all = "snake_case")]
-pub(crate) enum Report {
-    Waiting,
-    Standby,
-    Running {
-        seconds: u64,
-        address: Option<SocketAddr>,
-    },
-    Stopping,
-}
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArguments {

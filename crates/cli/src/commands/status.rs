@@ -5,6 +5,7 @@ use crate::client::{Client, ClientError};
 use crate::commands::activity::warn_about_missing;
 use crate::commands::backups::{ConfigArguments, KeyArgument, variable};
 use crate::exit::Exit;
+use crate::output::json::text_at;
 use crate::output::readable::Units;
 use crate::output::terminal::{self, escape_control};
 use clap::Args;
@@ -155,16 +156,6 @@ fn texts_at(value: &Value, pointer: &str) -> Vec<String> {
 
 pub(crate) fn members(client: &Client) -> Result<Value, ClientError> {
     client.json("/nodes?ver=2&nonvoters")
-}
-
-/// Returns the value at a JSON pointer as text, or `-` if it is absent or empty.
-pub(crate) fn text_at(value: &Value, pointer: &str) -> String {
-    match value.pointer(pointer) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) if text.is_empty() => "-".to_owned(),
-        Some(Value::String(text)) => escape_control(text),
-        Some(other) => escape_control(&other.to_string()),
-    }
 }
 
 /// Returns what follows the size of the default database, if there are others.

@@ -1,10 +1,10 @@
 //! `sqlrep users`: lists and changes the users that a cluster replicates.
 
+use crate::client::password::read_password;
 use crate::client::remote::NodeAddress;
 use crate::client::{Client, ClientError, check_status, path_segment};
-use crate::commands::activity::table;
-use crate::commands::password::read_password;
 use crate::exit::Exit;
+use crate::output::table::table;
 use crate::output::terminal::{self, escape_control};
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};

@@ -35,7 +35,7 @@ pub(crate) struct SingletonOptions {
     #[arg(long, value_name = "PORT:PROGRAM_PORT", requires = "singleton")]
     pub(crate) forward: Option<Forward>,
     /// The Unix socket at which a singleton's supervisor responds to `sqlrep health`
-    #[arg(long, env = crate::commands::health::SOCKET_VARIABLE, value_name = "PATH")]
+    #[arg(long, env = crate::flags::singleton::SOCKET_VARIABLE, value_name = "PATH")]
     pub(crate) health_socket: Option<PathBuf>,
     /// Another signal that stops the singleton, besides TERM, INT, QUIT and, without a terminal,
     /// WINCH
@@ -102,6 +102,8 @@ impl FromStr for Forward {
         })
     }
 }
+
+pub(crate) const SOCKET_VARIABLE: &str = "SQLREP_HEALTH_SOCKET";
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,7 @@
 //! The events that concern a program from outside: signals, and the failure of its database.
 
 use super::program::Program;
+use super::signal::listen;
 use crate::flags::singleton::SIGNALS;
 use futures_util::future::{FutureExt, LocalBoxFuture, select_all};
 use rustix::process::Signal;
@@ -8,15 +9,11 @@ use std::fs::File;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::signal::unix::{self, SignalKind};
+use tokio::signal::unix;
 use tokio::time::{Instant, sleep_until};
 
 /// Time that the program has to exit once its database can no longer be served.
 const FAILED_GRACE: Duration = Duration::from_secs(10);
-
-pub(super) fn listen(signal: Signal) -> io::Result<unix::Signal> {
-    unix::signal(SignalKind::from_raw(signal.as_raw()))
-}
 
 /// Receives the signals of this process from its creation on.
 pub(super) struct Signals {

@@ -1,14 +1,14 @@
 //! The socket at which a supervisor reports its state to `sqlrep health`.
 
-use super::ACCEPT_PAUSE;
 use super::lease::View;
-use crate::commands::health::Report;
+use crate::output::health_report::Report;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
@@ -62,3 +62,6 @@ pub(super) async fn serve(
         }
     }
 }
+
+/// The pause after a listener's error, which can last, as when descriptors have run out.
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -10,43 +10,22 @@ mod health;
 mod lease;
 mod program;
 mod reaper;
+mod signal;
 mod singleton;
+mod subject;
 
 pub(crate) use lease::Lease;
 pub(crate) use program::check_program;
 
 use crate::flags::singleton::SingletonOptions;
 use events::{Events, Signals};
-use futures_util::future::LocalBoxFuture;
 use program::Program;
 use reaper::Reaper;
 use rustix::process::Signal;
 use singleton::Singleton;
-use std::error::Error;
 use std::future::pending;
-use std::process::Command;
-use std::time::Duration;
+pub(crate) use subject::{Outcome, Subject};
 use tokio::runtime::{Builder, Runtime};
-
-/// The pause after a listener's error, which can last, as when descriptors have run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The exit code of the process, or the error to print.
-pub(crate) type Outcome<T = i32> = Result<T, Box<dyn Error>>;
-
-/// What a supervisor runs.
-pub(crate) trait Subject {
-    /// Returns the program, if there is one. A singleton has a `generation`.
-    fn command(&self, generation: Option<u64>) -> Option<Command>;
-
-    /// Is called after each start.
-    fn on_started(&self) {}
-
-    /// Waits until the database can no longer be served, and logs why.
-    fn failure(&self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(pending())
-    }
-}
 
 /// Receives the signals of this process from its creation on.
 pub(crate) struct Supervisor {

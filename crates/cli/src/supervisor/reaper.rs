@@ -1,6 +1,6 @@
 //! Collects the exit status of every child, including the orphans that a first process inherits.
 
-use super::events::listen;
+use super::signal::listen;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, wait};
 use std::cell::Cell;

@@ -1,10 +1,11 @@
 //! Runs a program while this process has its lease, and stands by otherwise.
 
-use super::events::{Events, listen};
+use super::events::Events;
 use super::forward::{self, Forwarder};
 use super::health::{self, Phase};
 use super::program::Program;
 use super::reaper::Reaper;
+use super::signal::listen;
 use super::{Lease, Outcome, Subject};
 use crate::flags::singleton::{Forward, SingletonOptions};
 use rustix::process::{Signal, getpid, set_child_subreaper};

@@ -3,10 +3,10 @@
 
 use super::arguments::{ConfigArguments, DatabasesArguments};
 use super::key::KeyArgument;
-use super::list::plain;
 use super::{block_on, discovery, report_error, resolve};
 use crate::exit::Exit;
 use crate::output::readable::Units;
+use crate::output::table::plain;
 use crate::output::terminal::{self, escape_control};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 
 use super::arguments::RestoreArguments;
 use super::followed::Followed;
+use super::integrity::check;
 use super::local_error;
-use super::restore::check;
 use sqlrep_backup::{BackupError, Follower, Header, Pages, Restored};
 use sqlrep_mirror::{Mirror, MirrorError, Source, SourceError};
 use std::fs::{self, File};

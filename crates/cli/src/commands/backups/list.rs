@@ -1,12 +1,13 @@
 //! `sqlrep backups`: lists the files of a continuous backup.
 
 use super::arguments::BackupsArguments;
+use super::time::time;
 use super::{block_on, named, report_error, resolve};
 use crate::exit::Exit;
 use crate::output::readable::Units;
+use crate::output::table::plain;
 use crate::output::terminal::{self, escape_control};
 use comfy_table::{CellAlignment, Table, presets};
-use jiff::Timestamp;
 use serde_json::{Value, json};
 use sqlrep_backup::rotation::{KeyUse, key_uses};
 use sqlrep_backup::{StoredFile, list_files};
@@ -52,11 +53,6 @@ pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
         Ok(files) => terminal::print_result(Ok::<_, String>(table(&files))),
         Err(exit) => exit,
     }
-}
-
-pub(super) fn time(unix_ms: i64) -> String {
-    let time = Timestamp::from_millisecond(unix_ms);
-    time.map_or_else(|_| "-".to_owned(), |time| format!("{time:.3}"))
 }
 
 /// Formats the files as JSON, with the same keys as Litestream.
@@ -125,13 +121,4 @@ pub(crate) fn key_table(uses: &[KeyUse]) -> String {
         table.add_row([key, (row.newest + row.earlier).to_string(), need.to_owned()]);
     }
     plain(&table)
-}
-
-/// Renders a table without the padding at the start and end of each line.
-pub(crate) fn plain(table: &Table) -> String {
-    let lines = table.lines().map(|line| {
-        let line = line.trim_end();
-        format!("{}\n", line.strip_prefix(' ').unwrap_or(line))
-    });
-    lines.collect()
 }

@@ -10,6 +10,7 @@ mod duplicates;
 mod follow;
 mod followed;
 mod health;
+mod integrity;
 mod key;
 mod list;
 mod metrics;
@@ -26,7 +27,7 @@ pub(crate) use arguments::{
 };
 pub(crate) use databases::{run as databases, status};
 pub(crate) use key::{KeyArgument, read_key};
-pub(crate) use list::{key_table, plain as plain_table, run as backups};
+pub(crate) use list::{key_table, run as backups};
 pub(crate) use replicate::run as replicate;
 pub(crate) use resolve::variable;
 pub(crate) use restore::run as restore;

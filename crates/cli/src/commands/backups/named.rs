@@ -1,8 +1,9 @@
 //! Finds and lists the named databases in a cluster's backup.
 
 use super::arguments::ReplicaAddress;
-use super::list::{plain, time};
+use super::time::time;
 use crate::output::readable::Units;
+use crate::output::table::plain;
 use crate::output::terminal::{self, escape_control};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};

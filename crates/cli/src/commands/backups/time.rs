@@ -1,4 +1,4 @@
-//! Parses the point in time of a restore or a rewind.
+//! Parses the point in time of a restore or a rewind, and formats the times of a backup.
 
 use crate::flags::units::parse_duration;
 use jiff::Timestamp;
@@ -19,6 +19,11 @@ fn parse_at(text: &str, now_ms: u64) -> Option<Timestamp> {
     };
     let ago_ms = u64::try_from(parse_duration(duration.trim()).ok()?.as_millis()).ok()?;
     Timestamp::from_millisecond(now_ms.checked_sub(ago_ms)?.try_into().ok()?).ok()
+}
+
+pub(super) fn time(unix_ms: i64) -> String {
+    let time = Timestamp::from_millisecond(unix_ms);
+    time.map_or_else(|_| "-".to_owned(), |time| format!("{time:.3}"))
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //! on a signal.
 
 use super::arguments::CompareArguments;
-use super::{Failure, Printer, describe_host, is_optimized};
+use super::failure::Failure;
+use super::printer::{Printer, describe_host, is_optimized};
 use crate::commands::node::Mode;
 use crate::output::terminal;
 use sqlrep_bench::BenchError;

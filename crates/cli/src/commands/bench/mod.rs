@@ -7,7 +7,9 @@
 
 mod arguments;
 mod compare;
+mod failure;
 mod output;
+mod printer;
 
 pub(crate) use arguments::Bench;
 
@@ -18,7 +20,8 @@ use arguments::{
     Benchmark, DeploymentKind, EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments,
     HttpPart, MeasureArguments, ModesArguments, WorkloadKind,
 };
-use sqlrep_bench::compare::CompareError;
+use failure::Failure;
+use printer::{Printer, describe_host, is_optimized};
 use sqlrep_bench::embedded::{self, EmbeddedBench};
 use sqlrep_bench::growth::{self, GrowthBench};
 use sqlrep_bench::http::{HttpBench, Part, changes, http};
@@ -47,25 +50,6 @@ impl MeasureArguments {
     fn floor(&self) -> Option<Duration> {
         self.sync_floor.map(|delay| delay.0)
     }
-}
-
-/// The reason why a benchmark didn't finish.
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error(transparent)]
-    Bench(#[from] BenchError),
-    #[error(transparent)]
-    Compare(#[from] CompareError),
-    #[error("failed to write the report {}: {source}", file.display())]
-    Report { file: PathBuf, source: io::Error },
-    #[error("--html {} would overwrite {what}; choose another file", file.display())]
-    Overwrite { file: PathBuf, what: String },
-    #[error("interrupted")]
-    Interrupted,
-}
-
-fn is_optimized() -> bool {
-    env!("OPT_LEVEL") != "0"
 }
 
 /// Runs a benchmark and prints its reports.
@@ -132,33 +116,6 @@ fn create_directory(parent: &Path) -> io::Result<TempDir> {
 fn report_error(what: impl Display) -> Exit {
     terminal::error(what);
     Exit::Failed
-}
-
-/// Prints reports as text, or collects them as JSON.
-struct Printer {
-    /// The reports collected so far, if the output is JSON.
-    json: Option<Vec<serde_json::Value>>,
-    /// The first error that occurred while writing to standard output.
-    printed: io::Result<()>,
-}
-
-impl Printer {
-    fn take(&mut self, report: &impl Display, json: serde_json::Value) {
-        match &mut self.json {
-            Some(all) => all.push(json),
-            None if self.printed.is_ok() => self.printed = terminal::out(&format!("{report}\n")),
-            None => {}
-        }
-    }
-
-    /// Prints the collected JSON. If a benchmark failed, the JSON still contains the earlier
-    /// reports.
-    fn end(self) -> io::Result<()> {
-        match self.json {
-            Some(all) => terminal::out(&format!("{:#}\n", serde_json::Value::Array(all))),
-            None => self.printed,
-        }
-    }
 }
 
 fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Result<(), Failure> {
@@ -408,20 +365,4 @@ fn run_growth(
             .map_err(BenchError::Runtime)?;
     }
     result
-}
-
-/// Describes the release and the host for the HTML report.
-fn describe_host() -> Vec<String> {
-    let processors = std::thread::available_parallelism();
-    let processors = processors.map(|count| format!("{count} processors"));
-    [concat!("sqlrep ", env!("CARGO_PKG_VERSION")).to_owned()]
-        .into_iter()
-        .chain((!is_optimized()).then(|| "unoptimized build: times are misleading".to_owned()))
-        .chain(processors)
-        .chain([format!(
-            "{} {}",
-            std::env::consts::OS,
-            std::env::consts::ARCH
-        )])
-        .collect()
 }

@@ -1,7 +1,7 @@
 //! Checks the file of `--html` before a benchmark starts, because the report is written last.
 
-use super::Failure;
 use super::arguments::Benchmark;
+use super::failure::Failure;
 use sqlrep_user_file::is_database;
 use sqlrep_user_file::paths::{SIDE_FILES, locate, with_suffix};
 use std::fs::{self, File};

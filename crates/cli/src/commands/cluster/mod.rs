@@ -12,6 +12,7 @@
 mod arguments;
 mod banner;
 mod children;
+mod error;
 mod mounts;
 mod plan;
 
@@ -21,12 +22,12 @@ use crate::client::{Client, ClientAuth, ClientError};
 use crate::exit::Exit;
 use crate::output::terminal;
 use banner::banner;
-use children::{ChildExit, Children};
+use children::Children;
+use error::ClusterError;
 use plan::{NodePorts, Plan};
 use serde_json::json;
 use sqlrep_server::Signals;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -39,38 +40,6 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of attempts to make the first node the leader, and the interval between them.
 const TRANSFER_ATTEMPTS: u32 = 10;
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(200);
-
-/// An error that prevents the cluster from starting or stops it.
-#[derive(Debug, thiserror::Error)]
-enum ClusterError {
-    #[error("{0}")]
-    Usage(String),
-    #[error("failed to use the directory {directory}: {source}")]
-    Directory {
-        directory: PathBuf,
-        source: io::Error,
-    },
-    #[error("{0}")]
-    Ports(String),
-    #[error("failed to start the cluster: {0}")]
-    Start(io::Error),
-    #[error("{0}")]
-    NodeExited(ChildExit),
-    #[error("the nodes did not become ready within 60 s; run with --log-level info for details")]
-    ReadyTimeout,
-}
-
-impl ClusterError {
-    fn exit(&self) -> Exit {
-        match self {
-            Self::Usage(_) => Exit::Usage,
-            Self::Directory { .. } => Exit::DirectoryRefused,
-            Self::Ports(_) => Exit::AddressInUse,
-            Self::Start(_) | Self::ReadyTimeout => Exit::Failed,
-            Self::NodeExited(child) => child.exit(),
-        }
-    }
-}
 
 /// Runs a cluster until this process receives SIGINT or SIGTERM, or until all nodes have exited.
 pub(crate) fn run(arguments: &ClusterArguments) -> Exit {

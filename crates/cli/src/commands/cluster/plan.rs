@@ -4,8 +4,8 @@
 //! Invariant: a saved plan is used unchanged or not at all. If one of its ports is in use, startup
 //! fails instead of choosing another port.
 
-use super::ClusterError;
 use super::arguments::ClusterArguments;
+use super::error::ClusterError;
 use serde::{Deserialize, Serialize};
 use sqlrep_launcher::{NodeCommand, PortLock, free_addresses, is_port_free};
 use std::io::{self, ErrorKind};

@@ -1,6 +1,8 @@
 //! `sqlrep backup --each`: exports many databases, each to a file of its own.
 
-use super::{BackupArguments, SaveOptions, file_error, save_with};
+use super::arguments::BackupArguments;
+use super::error::file_error;
+use super::save::{SaveOptions, save_with};
 use crate::client::Client;
 use crate::client::each::Done;
 use std::collections::BTreeSet;

@@ -4,9 +4,9 @@
 
 use super::config::{CONFIG, Config, read_file};
 use super::identities::public_keys;
+use super::names::{PASSWORD, SECRET};
 use super::renew::SHARED_KEYS;
 use super::secret::ClusterSecret;
-use super::{PASSWORD, SECRET};
 use std::path::Path;
 
 /// Fails if `secret` would have set up the machine differently.

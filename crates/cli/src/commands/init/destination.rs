@@ -1,7 +1,7 @@
 //! Looks at a backup's destination, so that a mistake is reported before any file is written.
 
-use super::SECRET;
 use super::config::{absolute, read_file};
+use super::names::SECRET;
 use crate::commands::backups::variable;
 use crate::commands::node::{FirstStart, FormError};
 use crate::output::terminal;

@@ -14,6 +14,7 @@ mod destination;
 mod directories;
 mod files;
 mod identities;
+mod names;
 mod renew;
 mod rotate;
 mod secret;
@@ -30,17 +31,13 @@ use arguments::Renewal;
 use config::{CONFIG, Config, absolute, read_file};
 use directories::Directories;
 use files::{File, Reader};
+use names::{ADMIN, AUTHORITY, PASSWORD, SECRET};
 use secret::ClusterSecret;
 use serde_json::json;
 use sqlrep_env::Env;
 use sqlrep_node::directory::{discard, has_cluster, is_used};
 use std::path::Path;
 use toml::{Table, Value};
-
-const SECRET: &str = "cluster-secret";
-const AUTHORITY: &str = "ca.pem";
-const PASSWORD: &str = "admin-password";
-const ADMIN: &str = "admin";
 
 pub(crate) fn run(arguments: &InitArguments) -> Exit {
     terminal::print_result(match &arguments.renewal {

@@ -2,8 +2,9 @@
 
 use super::arguments::Place;
 use super::config::{Config, read_file};
+use super::names::{ADMIN, AUTHORITY, PASSWORD, SECRET};
 use super::secret::{Backup, ClusterSecret};
-use super::{AUTHORITY, PASSWORD, SECRET, files, identities};
+use super::{files, identities};
 use crate::flags::address::Address;
 use sqlrep_access::{Acceptor, Credentials, Identity, Users};
 use sqlrep_backup::BackupKey;
@@ -131,7 +132,7 @@ pub(super) fn refresh(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .map_err(|error| error.to_string())?;
-    let administrator = Credentials::from_pair(&format!("{}:{}", super::ADMIN, secret.password));
+    let administrator = Credentials::from_pair(&format!("{}:{}", ADMIN, secret.password));
     if !administrator.is_some_and(|it| runtime.block_on(users.is_in_file(&it))) {
         crate::output::terminal::note(&format!(
             "warning: the users file doesn't accept {}\n",

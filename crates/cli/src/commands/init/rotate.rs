@@ -5,8 +5,9 @@
 use super::arguments::{KeyChange, Place};
 use super::config::{Config, read_file};
 use super::identities::{combine, merge, public_keys, without};
+use super::names::SECRET;
 use super::renew::{read_own_secret, read_saved_secret, refresh};
-use super::{SECRET, destination, files};
+use super::{destination, files};
 use crate::client::profile::SYSTEM_DIRECTORY;
 use crate::commands::backups::key_table;
 use sqlrep_backup::rotation::KeyUse;

@@ -1,6 +1,7 @@
 //! The cluster secret: everything that the machines of a cluster share, as one line of text.
 
 use super::authority::Authority;
+use super::names::ADMIN;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
@@ -74,7 +75,7 @@ impl ClusterSecret {
     /// Returns the text of the users file.
     pub(super) fn users_file(&self) -> String {
         let users = serde_json::json!([
-            { "username": super::ADMIN, "password": self.password_hash, "perms": ["all"] },
+            { "username": ADMIN, "password": self.password_hash, "perms": ["all"] },
             { "username": "*", "perms": ["ready"] },
         ]);
         self.users.clone().unwrap_or_else(|| format!("{users:#}"))

@@ -1,6 +1,6 @@
 //! Keeps the file systems mounted for as long as their command runs, or until a signal arrives.
 
-use super::MountArguments;
+use super::arguments::MountArguments;
 use crate::supervisor::{Lease, Outcome, Subject, Supervisor, check_program};
 use futures_util::future::LocalBoxFuture;
 use sqlrep_fuse::Mount;

@@ -4,7 +4,7 @@
 //! Each doc comment is the flag's help. It must end with the default, because
 //! `cargo xtask settings` generates `docs/reference/settings.md` from it.
 
-use super::mount::{Begin, Commits, FileMode, NamedPath, Reads};
+use super::mount_values::{Begin, Commits, FileMode, NamedPath, Reads};
 use super::values::{
     DiscoMode, Memory, Mode, Profile, Setting, deserialize_node_id, parse_node_id,
 };

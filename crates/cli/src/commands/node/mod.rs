@@ -21,6 +21,7 @@ mod first_start;
 mod limits;
 mod mistakes;
 mod mount;
+mod mount_values;
 mod ready;
 mod run;
 mod security;
@@ -31,7 +32,7 @@ mod values;
 
 pub use allocator::set_page_release;
 pub(crate) use first_start::{FirstStart, FormError};
-pub(crate) use run::{run, run_as_rqlited};
+pub(crate) use run::{Program, run, run_as_rqlited};
 pub(crate) use settings::check_origin;
 pub(crate) use sources::NodeCommand;
 pub(crate) use values::{HTTP_PORT, Mode, RAFT_PORT};

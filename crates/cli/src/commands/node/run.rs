@@ -4,11 +4,9 @@ use super::first_start::{FirstStart, FormError};
 use super::settings::NodeSettings;
 use super::sources::NodeCommand;
 use super::{allocator, choose_data, mistakes, ready};
-use crate::command_line::arguments::Program;
 use crate::exit::Exit;
 use crate::output::version::VERSION;
 use crate::output::{logging, terminal};
-use clap::CommandFactory;
 use sqlrep_access::AccessError;
 use sqlrep_core::NodeId;
 use sqlrep_node::{Failure, NodeError, NodeOptions};
@@ -17,6 +15,9 @@ use std::io;
 use std::path::Path;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Builder;
+
+/// Returns the definition of all commands, whose environment variables a node must not warn about.
+pub(crate) type Program = fn() -> clap::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The reason why a node stopped without being asked to.
@@ -94,9 +95,10 @@ fn startup_exit(error: &NodeError) -> Exit {
 }
 
 /// Runs a node until it is asked to stop or fails.
-pub(crate) fn run(command: &NodeCommand) -> Exit {
+pub(crate) fn run(command: &NodeCommand, program: Program) -> Exit {
     run_with(
         command,
+        program,
         |_| (),
         |node| {
             // An operator who has nodes removed automatically doesn't mean them to stay away.
@@ -109,8 +111,12 @@ pub(crate) fn run(command: &NodeCommand) -> Exit {
 
 /// Like [`run`], with rqlited's defaults for what has no flag. `default_id` replaces the advertised
 /// Raft address as the id of a new node.
-pub(crate) fn run_as_rqlited(command: &NodeCommand, default_id: Option<&str>) -> Exit {
-    run_with(command, create_raft_directory, |node| {
+pub(crate) fn run_as_rqlited(
+    command: &NodeCommand,
+    program: Program,
+    default_id: Option<&str>,
+) -> Exit {
+    run_with(command, program, create_raft_directory, |node| {
         node.rejoin_after_removal = true;
         let address = default_id.or(node.raft_advertised.as_deref());
         if let (None, Some(address)) = (node.node_id, address) {
@@ -132,6 +138,7 @@ fn create_raft_directory(data: &Path) {
 /// `started` is called with the data directory once the node has accepted it.
 fn run_with(
     command: &NodeCommand,
+    program: Program,
     started: fn(&Path),
     adapt: impl FnOnce(&mut NodeOptions) -> Result<(), String>,
 ) -> Exit {
@@ -148,7 +155,7 @@ fn run_with(
         }
     };
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let unknown = mistakes::unknown_variables(&Program::command(), variables);
+    let unknown = mistakes::unknown_variables(&program(), variables);
     for warning in settings.warnings.iter().chain(&unknown) {
         terminal::note(&format!("warning: {warning}\n"));
     }

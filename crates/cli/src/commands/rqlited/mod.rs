@@ -30,7 +30,7 @@ struct Translation {
 }
 
 /// Runs a node with these arguments, which don't include the program name.
-pub(crate) fn run(words: &[String]) -> Exit {
+pub(crate) fn run(words: &[String], program: node::Program) -> Exit {
     let print = |text| terminal::print_result(Ok::<_, String>(text));
     let translation = match line::parse(words) {
         Ok(Parsed::Help) => return print(flags::help()),
@@ -58,7 +58,7 @@ pub(crate) fn run(words: &[String]) -> Exit {
     let command = NodeCommand::augment_args(clap::Command::new("node").bin_name("sqlrep node"));
     let words = ["node".to_owned()].into_iter().chain(flags);
     match usage::parse(command, words.map(Into::into)) {
-        Ok(command) => node::run_as_rqlited(&command, default_id),
+        Ok(command) => node::run_as_rqlited(&command, program, default_id),
         Err(exit) => exit,
     }
 }

@@ -10,11 +10,12 @@
 //! Invariant: once an attempt has an unknown outcome, the rejection of a later attempt is never
 //! reported as the outcome of the statement.
 
+use super::error::ShellError;
 use super::format::Rows;
 use super::hrana::{self, Failure, FailureKind, Reply};
 use super::import::Database;
 use super::level::Level;
-use super::session::ShellError;
+use super::link::Link;
 use super::stateless;
 use crate::client::{Client, ClientError, Outcome, RawResponse, WRONG_PORT, check_status};
 use crate::output::terminal;
@@ -37,16 +38,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The effects of a [`Connection`]. Tests implement this trait with a mock.
-pub(super) trait Link {
-    /// Posts a body, with an `Idempotency-Key` header if there is a key.
-    fn post(&self, path: &str, key: Option<&str>, body: &str) -> Result<RawResponse, ClientError>;
-    /// Runs statements through rqlite's API.
-    fn request(&self, body: &serde_json::Value, level: Level) -> Result<Vec<Outcome>, ClientError>;
-    fn sleep(&self, duration: Duration);
-    fn warn(&self, text: &str);
-}
 
 impl Link for Client {
     fn post(&self, path: &str, key: Option<&str>, body: &str) -> Result<RawResponse, ClientError> {

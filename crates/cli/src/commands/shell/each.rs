@@ -1,6 +1,6 @@
 //! `sqlrep shell --each`: runs statements on many databases, and combines their rows.
 
-use super::ShellArguments;
+use super::arguments::ShellArguments;
 use super::connection::Connection;
 use super::format::{Layout, Rows};
 use super::level::Level;

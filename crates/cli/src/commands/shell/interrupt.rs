@@ -5,8 +5,8 @@
 
 use crate::client::Client;
 use crate::commands::activity::call;
-use crate::commands::status::text_at;
 use crate::exit::INTERRUPTED;
+use crate::output::json::text_at;
 use crate::output::terminal;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

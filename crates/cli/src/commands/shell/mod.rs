@@ -5,15 +5,18 @@
 //! statements run on one emulated SQLite connection. A transaction that is still open when the
 //! shell exits is rolled back.
 
+mod arguments;
 mod command;
 mod completion;
 mod connection;
 mod each;
+mod error;
 mod format;
 mod hrana;
 mod import;
 mod interrupt;
 mod level;
+mod link;
 mod plan;
 mod read;
 mod session;
@@ -21,16 +24,14 @@ mod stateless;
 mod statements;
 mod words;
 
-use crate::client::each::Each;
-use crate::client::remote::DatabaseAddress;
+pub(crate) use arguments::ShellArguments;
+
 use crate::exit::Exit;
 use crate::output::terminal;
-use clap::Args;
 use completion::Completion;
 use connection::Connection;
-use format::{Format, Layout};
+use format::Layout;
 use interrupt::Interrupts;
-use level::Level;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -42,44 +43,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 const HISTORY_LINES_MAX: usize = 1000;
-
-/// Flags of `sqlrep shell`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct ShellArguments {
-    #[command(flatten)]
-    pub(crate) node: DatabaseAddress,
-
-    /// Run these statements and dot commands, then exit. A dot command extends to the end of its
-    /// line. The first error exits with code 1. May be repeated. Default: read standard input
-    #[arg(short = 'c', long = "command", value_name = "SQL")]
-    pub(crate) commands: Vec<String>,
-
-    /// Output format, which .mode can change later. Default: table
-    #[arg(long, default_value = "table", hide_default_value = true)]
-    format: Format,
-
-    /// The same as --format json
-    #[arg(long, conflicts_with = "format")]
-    json: bool,
-
-    /// Read consistency level, which .consistency can change later. Default: weak
-    #[arg(
-        long,
-        visible_alias = "consistency",
-        default_value = "weak",
-        hide_default_value = true
-    )]
-    level: Level,
-
-    #[command(flatten)]
-    each: Each,
-}
-
-impl ShellArguments {
-    const fn format(&self) -> Format {
-        if self.json { Format::Json } else { self.format }
-    }
-}
 
 pub(crate) fn run(arguments: &ShellArguments) -> Exit {
     let client = match arguments.node.client() {

@@ -5,6 +5,7 @@
 
 use super::command::{DotCommand, HELP};
 use super::connection::Connection;
+use super::error::ShellError;
 use super::format::{Format, Layout, Rows};
 use super::import::Import;
 use super::interrupt::Interrupts;
@@ -12,42 +13,20 @@ use super::level::Level;
 use super::statements::{Part, Statements};
 use super::{plan, read};
 use crate::client::{Client, ClientError};
-use crate::commands::files::{self, FileError};
+use crate::commands::files;
+use crate::commands::files::FileError;
 use crate::commands::status;
 use crate::output::readable::Units;
 use rusqlite::types::Value;
 use sqlrep_env::Clock;
 use sqlrep_script::{Lines, ScriptError, cast_invalid_text};
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
 /// Maximum nesting depth of `.read`. It stops a file that reads itself.
 const READ_DEPTH_MAX: usize = 16;
-
-/// The reason why a statement or command failed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ShellError {
-    /// SQLite or the server rejected the statement.
-    #[error("{0}")]
-    Sql(String),
-    /// A dot command is invalid or can't be executed.
-    #[error("{0}")]
-    Command(String),
-    /// A request to the node failed.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// A file transfer failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// A script isn't valid text.
-    #[error(transparent)]
-    Script(#[from] ScriptError),
-    /// Writing the results or opening a file failed.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
 
 /// Whether the shell continues or exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

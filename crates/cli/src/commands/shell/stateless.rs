@@ -2,10 +2,10 @@
 //!
 //! Each statement is an independent request of rqlite's API, so there are no transactions.
 
-use super::connection::Link;
+use super::error::ShellError;
 use super::format::Rows;
 use super::level::Level;
-use super::session::ShellError;
+use super::link::Link;
 use rusqlite::types::Value;
 use serde_json::{Value as Json, json};
 use sqlrep_lexer::{StatementKind, classify};

@@ -1,30 +1,19 @@
 //! Logging to standard error, as text or JSON lines.
 
 mod background;
+mod format;
 mod queue;
 
 pub(crate) use background::{flush_before_exit, write_to_stderr};
 
-use clap::ValueEnum;
+pub(crate) use format::LogFormat;
 use queue::Queue;
-use serde::Deserialize;
 use sqlrep_vfs::{FatalLogFormat, log_fatal_signals};
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
-
-/// The format of log lines.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum LogFormat {
-    /// Human-readable text
-    #[default]
-    Text,
-    /// One JSON object per line
-    Json,
-}
 
 /// The default level of a node.
 pub(crate) const LEVEL_DEFAULT: &str = "info";

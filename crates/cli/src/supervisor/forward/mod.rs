@@ -11,7 +11,7 @@ mod tests;
 
 pub(super) use route::{on_this_machine, program_address};
 
-use super::ACCEPT_PAUSE;
+use super::health::ACCEPT_PAUSE;
 use super::lease::{Active, View};
 use crate::flags::singleton::Forward;
 use route::Client;
@@ -38,9 +38,6 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The pause between two attempts to connect doubles from the first to the second value.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(250)];
-
-/// Time in which the last bytes of an instance can still arrive.
-const LAST_BYTES: Duration = Duration::from_secs(2);
 
 /// Time for which a stopping supervisor accepts connections, while load balancers notice the stop.
 const LINGER: Duration = Duration::from_secs(2);

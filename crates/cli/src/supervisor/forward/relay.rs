@@ -4,7 +4,6 @@
 //! the receiver's own pace. A direction that doesn't end properly is then reset, even if this
 //! process is killed, so that no receiver takes a truncated stream for a complete one.
 
-use super::LAST_BYTES;
 use super::peer::Peer;
 use crate::supervisor::lease::View;
 use futures_util::FutureExt;
@@ -183,3 +182,6 @@ pub(super) async fn run(
         end = &mut upload => finish(end, &client, download).await,
     }
 }
+
+/// Time in which the last bytes of an instance can still arrive.
+pub(super) const LAST_BYTES: Duration = Duration::from_secs(2);

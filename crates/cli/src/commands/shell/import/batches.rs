@@ -1,8 +1,9 @@
 //! Groups the rows of a file into JSON texts, each of which is sent as one parameter.
 
+use super::ShellError;
 use super::columns::Mapping;
+use super::error::file_error;
 use super::review::Review;
-use super::{ShellError, file_error};
 use crate::output::progress::Progress;
 use serde_json::Value;
 use sqlrep_script::Table;

@@ -7,7 +7,8 @@
 //! | nothing that resembles a column name | data: fields are matched by position |
 //! | anything else | an error, because either guess could misplace values |
 
-use super::{Database, Import, ShellError};
+use super::database::Database;
+use super::{Import, ShellError};
 use rusqlite::types::Value;
 use sqlrep_lexer::quote;
 use sqlrep_script::Table;

@@ -1,7 +1,9 @@
 //! Inserts the rows of a batch or of a staging table, and finds the line of a row that fails.
 
+use super::ShellError;
 use super::columns::Mapping;
-use super::{Database, ShellError, with_prefix};
+use super::database::Database;
+use super::error::with_prefix;
 use sqlrep_lexer::quote;
 use std::ops::Range;
 

@@ -12,63 +12,31 @@
 //! transaction. The rows are then copied in several transactions, after a warning, and an error
 //! reports which rows were imported.
 
+mod arguments;
 mod batches;
 mod columns;
+mod database;
+mod error;
 mod insert;
 mod review;
 
-use super::format::Rows;
-use super::session::ShellError;
+pub(super) use arguments::Import;
+pub(super) use database::Database;
+
+use super::error::ShellError;
 use crate::output::progress::Progress;
 use batches::{Batch, Batches};
 use columns::Mapping;
+use error::{file_error, with_prefix};
 use insert::{Insert, Source};
 use rusqlite::types::Value;
 use sqlrep_lexer::quote;
-use sqlrep_script::{ScriptError, Table, TableOptions};
+use sqlrep_script::{Table, TableOptions};
 use std::fs::File;
 use std::io::Read;
-use std::path::PathBuf;
 
 /// Size of the rows in one request. It is well below the smallest default request limit, 1 MiB.
 const BATCH_BYTES: usize = 256 << 10;
-
-/// The arguments of `.import`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Import {
-    pub(super) file: PathBuf,
-    pub(super) table: String,
-    /// Number of lines to skip at the start of the file.
-    pub(super) skip: u64,
-    /// Whether the delimiter is a comma, instead of being detected.
-    pub(super) is_csv: bool,
-    /// Whether the first row is data, even if it contains column names.
-    pub(super) no_header: bool,
-}
-
-/// The connection that receives the rows. Tests implement this trait with plain SQLite.
-pub(super) trait Database {
-    /// Runs one statement with text parameters.
-    fn run(&mut self, sql: &str, parameters: &[&str]) -> Result<Rows, ShellError>;
-    fn supports_transactions(&self) -> bool;
-    fn is_autocommit(&self) -> bool;
-    /// Returns a random number, to make the name of the staging table unique.
-    fn random(&self) -> u64;
-    fn warn(&self, text: &str);
-}
-
-/// Puts a location, such as a file or a line, before the message of an error.
-fn with_prefix(prefix: &str, error: ShellError) -> ShellError {
-    ShellError::Command(format!("{prefix}: {error}"))
-}
-
-fn file_error(error: ScriptError) -> ShellError {
-    let hint = match error {
-        ScriptError::Fields { expected: 1, .. } => "; use --skip N if the file begins with a title",
-        _ => "",
-    };
-    ShellError::Command(format!("{error}{hint}"))
-}
 
 impl Import {
     pub(super) fn run(&self, database: &mut impl Database) -> Result<(), ShellError> {

@@ -1,0 +1,30 @@
+//! The errors of a statement or a dot command.
+
+use crate::client::{Client, ClientError};
+use crate::commands::files::FileError;
+use sqlrep_script::ScriptError;
+use std::fs::File;
+use std::io;
+
+/// The reason why a statement or command failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ShellError {
+    /// SQLite or the server rejected the statement.
+    #[error("{0}")]
+    Sql(String),
+    /// A dot command is invalid or can't be executed.
+    #[error("{0}")]
+    Command(String),
+    /// A request to the node failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// A file transfer failed.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A script isn't valid text.
+    #[error(transparent)]
+    Script(#[from] ScriptError),
+    /// Writing the results or opening a file failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}

@@ -1,0 +1,23 @@
+//! What a command gives its supervisor, and what it gets back.
+
+use futures_util::future::LocalBoxFuture;
+use std::error::Error;
+use std::future::pending;
+use std::process::Command;
+
+/// The exit code of the process, or the error to print.
+pub(crate) type Outcome<T = i32> = Result<T, Box<dyn Error>>;
+
+/// What a supervisor runs.
+pub(crate) trait Subject {
+    /// Returns the program, if there is one. A singleton has a `generation`.
+    fn command(&self, generation: Option<u64>) -> Option<Command>;
+
+    /// Is called after each start.
+    fn on_started(&self) {}
+
+    /// Waits until the database can no longer be served, and logs why.
+    fn failure(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(pending())
+    }
+}
