@@ -1,11 +1,13 @@
 //! Deprecated aliases for renamed items.
 
+#[cfg(feature = "places")]
+use crate::environment::Variables;
 use crate::{
     BackupError, Compactor, ContentWriter, ReplicateOptions, Restored, Stamp, Store, StoredFile,
     Txid, VerifyError, list_files, newest_stamp,
 };
 #[cfg(feature = "places")]
-use crate::{Destination, FullBackup, destination::Variables};
+use crate::{Destination, FullBackup};
 use bytes::Bytes;
 use std::io;
 

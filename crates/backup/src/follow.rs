@@ -4,9 +4,11 @@
 //! After a gap, or if the backup was replaced, the whole database is restored again.
 
 use crate::error::{BackupError, local};
-use crate::plan::{Goal, Plan, header, list_files};
+use crate::headers::header;
+use crate::plan::{Goal, Plan};
 use crate::reader::{Reader, SEQUENTIAL};
 use crate::restore::{Restored, parent_directory, read_pages, restore};
+use crate::store::listing::list_files;
 use crate::store::{FileId, Level, Store, StoredFile};
 use sqlrep_ltx::{Header, Txid};
 use std::collections::{BTreeMap, BTreeSet};

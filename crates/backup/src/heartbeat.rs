@@ -1,8 +1,9 @@
 //! The request that tells a monitoring service that replication is healthy.
 
-use crate::destination::{Secret, Variables};
+use crate::environment::Variables;
 use crate::error::BackupError;
-use crate::store::Https;
+use crate::https::Https;
+use crate::secret::Secret;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::Request;
 use hyper::header::{AUTHORIZATION, LOCATION, USER_AGENT};

@@ -3,13 +3,13 @@
 
 use crate::clock_steps::ClockStep;
 use crate::error::BackupError;
+use crate::headers::listed_header;
 use crate::monitor::verify;
-use crate::plan::listed_header;
+use crate::store::listing::remove_contained;
 use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer;
 use futures_util::future::try_join_all;
 use sqlrep_ltx::Txid;
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,22 +161,6 @@ async fn find_superseded_damage(
         }
     }
     Ok(None)
-}
-
-/// Removes each file whose transaction range is contained in that of another file. The result is
-/// sorted by both first and last transaction. Ranges can overlap when two nodes of a cluster have
-/// uploaded files.
-pub(crate) fn remove_contained(mut files: Vec<StoredFile>) -> Vec<StoredFile> {
-    files.sort_unstable_by_key(|file| (file.id.max, Reverse(file.id.min)));
-    let mut first = Txid(u64::MAX);
-    let mut kept: Vec<StoredFile> = files.into_iter().rev().collect();
-    kept.retain(|file| {
-        let extends_range = file.id.min < first;
-        first = first.min(file.id.min);
-        extends_range
-    });
-    kept.reverse();
-    kept
 }
 
 async fn merge(

@@ -34,6 +34,8 @@ mod deprecated;
 #[cfg(feature = "places")]
 mod destination;
 mod encryption;
+#[cfg(feature = "places")]
+mod environment;
 mod error;
 #[cfg(test)]
 #[cfg(feature = "places")]
@@ -41,29 +43,40 @@ mod fake_cloud;
 mod follow;
 #[cfg(feature = "places")]
 mod full_backup;
+mod headers;
 #[cfg(feature = "places")]
 mod heartbeat;
+#[cfg(feature = "places")]
+mod https;
 mod lease;
 mod levels;
 mod log_index;
 #[doc(hidden)]
 pub mod losses;
+mod manifest_schema;
 mod monitor;
+mod old_keys;
+mod origin;
 mod owner;
 mod plan;
 mod point_in_time;
 mod reader;
 mod recorded_checksum;
 mod redact;
+#[cfg(feature = "places")]
+mod remote;
 mod restore;
 #[doc(hidden)]
 pub mod rotation;
 #[doc(hidden)]
 pub mod salvage;
+#[cfg(feature = "places")]
+mod secret;
 mod sqlite;
 mod stamp;
 mod store;
 mod succession;
+mod time_search;
 mod verify;
 mod writer;
 
@@ -72,9 +85,7 @@ pub use blocking::limit_blocking_jobs;
 pub use compactor::{Compactor, Job};
 pub use deprecated::*;
 #[cfg(feature = "places")]
-pub use destination::{
-    Config, ConfigEntry, Database, DatabaseDirectory, Destination, LogSettings, Secret,
-};
+pub use destination::{Config, ConfigEntry, Database, DatabaseDirectory, Destination, LogSettings};
 #[doc(hidden)]
 pub use encryption::is_encrypted;
 #[cfg(feature = "places")]
@@ -92,12 +103,13 @@ pub use lease::{LeaseFile, LeaseRecord};
 pub use levels::{Levels, compact, expire, is_due};
 pub use log_index::log_index_warning;
 pub use monitor::{Damage, Monitor};
+pub use origin::Origin;
 pub use owner::{Grant, Owner, Provenance};
-#[doc(hidden)]
-pub use plan::list_uploads;
-pub use plan::{Goal, Plan, list_files};
+pub use plan::{Goal, Plan};
 pub use redact::redact_url;
 pub use restore::{Restored, restore, restore_goal};
+#[cfg(feature = "places")]
+pub use secret::Secret;
 pub use sqlite::{
     ReplicateControl, ReplicateOptions, ReplicateStatus, Tuning, replicate, replicate_with,
 };
@@ -107,8 +119,11 @@ pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
 pub use stamp::{Stamp, newest_stamp, stamp_at};
 #[doc(hidden)]
 pub use store::create_temp_file;
+pub use store::listing::list_files;
+#[doc(hidden)]
+pub use store::listing::list_uploads;
 pub use store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
 #[doc(hidden)]
 pub use succession::{Rejection, RestoreFile, RestoreRecord};
 pub use verify::{VerifyError, read_back};
-pub use writer::{Origin, PageSource, Writer};
+pub use writer::{PageSource, Writer};

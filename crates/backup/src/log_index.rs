@@ -5,9 +5,11 @@
 //! the offset for every index.
 
 use crate::error::BackupError;
+use crate::headers::listed_header;
 use crate::owner::Owner;
-use crate::plan::{Goal, listed_header, newest};
+use crate::plan::Goal;
 use crate::stamp::{Stamp, newest_stamp};
+use crate::store::listing::newest;
 use crate::store::{Level, Store};
 use sqlrep_ltx::Txid;
 

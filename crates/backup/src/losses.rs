@@ -5,7 +5,7 @@
 //! sqlrep.
 
 use crate::error::BackupError;
-use crate::plan::{list_files, newest};
+use crate::store::listing::{list_files, newest};
 use crate::store::{FileId, Level, Store};
 use sqlrep_ltx::Txid;
 use std::collections::BTreeSet;

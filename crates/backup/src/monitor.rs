@@ -5,15 +5,17 @@
 //! have changed since the previous check. `idle` has a cheaper form for an unchanged backup.
 
 mod idle;
+mod intact;
 
 use crate::blocking::{self, Kind};
 use crate::error::BackupError;
-use crate::plan::{Plan, header, list_files};
+use crate::headers::{check_name, header};
+use crate::plan::Plan;
 use crate::reader::{Reader, SEQUENTIAL, classify_read_error};
-use crate::restore::check_name;
+use crate::store::listing::list_files;
 use crate::store::{FileId, Store, StoredFile};
 use sqlrep_ltx::{Decoder, HEADER_BYTES, LtxError, TRAILER_BYTES, Txid};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -70,7 +72,7 @@ pub struct Monitor {
     verified: BTreeMap<FileId, StoredFile>,
     /// The highest transaction in the latest listing.
     pub(crate) newest: Txid,
-    intact: Option<idle::Intact>,
+    intact: Option<intact::Intact>,
 }
 
 impl Monitor {
@@ -215,6 +217,24 @@ async fn verify_ends(store: &dyn Store, file: StoredFile) -> Result<(), BackupEr
         return Err(truncated());
     }
     Ok(())
+}
+
+impl Plan {
+    /// Reads the files that aren't in `verified` yet, checks their checksums, and adds them.
+    #[doc(hidden)]
+    pub async fn verify_files(
+        &self,
+        store: &Arc<dyn Store>,
+        verified: &mut BTreeSet<FileId>,
+    ) -> Result<(), BackupError> {
+        for file in &self.files {
+            if !verified.contains(&file.id) {
+                verify(store, *file).await?;
+                verified.insert(file.id);
+            }
+        }
+        Ok(())
+    }
 }
 
 #[cfg(all(test, feature = "places"))]

@@ -5,7 +5,8 @@
 //! it is valid for every leader of the successor and survives restarts.
 
 use crate::error::{BackupError, settings};
-use crate::plan::{Goal, Plan, header};
+use crate::headers::header;
+use crate::plan::{Goal, Plan};
 use crate::stamp::Stamp;
 use crate::store::{Level, Store};
 use crate::succession::RestoreRecord;

@@ -8,20 +8,21 @@
 //! snapshot repairs any earlier damage. A plan that stops short of its goal is valid only if the
 //! next file continues from it; otherwise a lost file might have come closer to the goal.
 
-use crate::databases::Requirement;
-use crate::encryption::reject_ciphertext;
 use crate::error::BackupError;
+use crate::headers::listed_header;
 use crate::losses;
-use crate::point_in_time::files_before;
-use crate::restore::check_name;
 use crate::stamp::Stamp;
-use crate::store::{FileId, Level, Store, StoredFile};
-use sqlrep_ltx::{HEADER_BYTES, Header, Txid};
-use std::collections::BTreeSet;
+use crate::store::listing::{is_snapshot, list_files};
+use crate::store::{Store, StoredFile};
+use crate::time_search::files_before;
+use sqlrep_ltx::Txid;
 use std::sync::Arc;
 
 /// Fixed cost of the request for one file, expressed as an equivalent number of bytes.
 const REQUEST_COST_BYTES: u64 = 64 << 10;
+
+/// The note at the root of a destination whose backup includes named databases.
+pub(crate) const REQUIREMENT_NOTE: &str = "sqlrep-databases";
 
 /// The state of the database to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,53 +44,6 @@ pub struct Plan {
     pub files: Vec<StoredFile>,
     /// The transaction that the restored database ends with.
     pub txid: Txid,
-}
-
-impl Plan {
-    /// Reads the files that aren't in `verified` yet, checks their checksums, and adds them.
-    #[doc(hidden)]
-    pub async fn verify_files(
-        &self,
-        store: &Arc<dyn Store>,
-        verified: &mut BTreeSet<FileId>,
-    ) -> Result<(), BackupError> {
-        for file in &self.files {
-            if !verified.contains(&file.id) {
-                crate::monitor::verify(store, *file).await?;
-                verified.insert(file.id);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Lists all files of a backup, ordered by level.
-///
-/// # Errors
-///
-/// Fails if a request to the destination fails.
-pub async fn list_files(store: &dyn Store) -> Result<Vec<StoredFile>, BackupError> {
-    if let Some(files) = store.list_all().await? {
-        return Ok(files);
-    }
-    let lists = Level::all().map(|level| store.list(level));
-    let lists = futures_util::future::try_join_all(lists).await?;
-    Ok(lists.concat())
-}
-
-/// Lists level 0 and the snapshots. Every new transaction appears in one of them.
-#[doc(hidden)]
-pub async fn list_uploads(store: &dyn Store) -> Result<Vec<StoredFile>, BackupError> {
-    let lists = tokio::try_join!(store.list(Level::CHANGES), store.list(Level::SNAPSHOTS))?;
-    Ok([lists.0, lists.1].concat())
-}
-
-/// Returns the file that ends with the newest transaction, or `None` if the backup is empty. The
-/// lowest level is preferred, because the header of a level 0 file records its origin.
-pub(crate) async fn newest(store: &dyn Store) -> Result<Option<FileId>, BackupError> {
-    let files = list_files(store).await?;
-    let ids = files.into_iter().map(|file| file.id);
-    Ok(ids.max_by_key(|id| (id.max, std::cmp::Reverse(id.level))))
 }
 
 impl Plan {
@@ -115,7 +69,7 @@ impl Plan {
                     what: format!("{place} holds {backup}"),
                 },
                 // Any cluster may take an empty destination, and would expire the other databases.
-                None if Requirement::read(store).await?.is_some() => BackupError::Unknown {
+                None if store.note(REQUIREMENT_NOTE).await?.is_some() => BackupError::Unknown {
                     what: format!(
                         "{place}: the files of the default database are missing; start the cluster \
                          that wrote the backup to repair it, or restore the other databases with \
@@ -184,10 +138,6 @@ impl Plan {
         let files = paths.to(txid).unwrap_or_default();
         Self { files, txid }
     }
-}
-
-pub(crate) fn is_snapshot(file: FileId) -> bool {
-    file.level == Level::SNAPSHOTS && file.min == Txid(1)
 }
 
 fn unknown(store: &dyn Store, what: String) -> BackupError {
@@ -270,40 +220,6 @@ async fn check_recorded_losses(
     }
 }
 
-/// Reads the header of a listed file. Object stores reject a range request for an empty file,
-/// which would look like an outage rather than damage.
-pub(crate) async fn listed_header(
-    store: &dyn Store,
-    file: &StoredFile,
-) -> Result<Header, BackupError> {
-    if file.bytes < HEADER_BYTES as u64 {
-        return decode_header(store, file.id, &[]);
-    }
-    header(store, file.id).await
-}
-
-/// Reads and validates the header of a file.
-pub(crate) async fn header(store: &dyn Store, file: FileId) -> Result<Header, BackupError> {
-    decode_header(
-        store,
-        file,
-        &store.read(file, 0..HEADER_BYTES as u64).await?,
-    )
-}
-
-fn decode_header(store: &dyn Store, file: FileId, bytes: &[u8]) -> Result<Header, BackupError> {
-    reject_ciphertext(&format_args!("{file} of {}", store.name()), bytes)?;
-    let header = match bytes.first_chunk() {
-        Some(bytes) => Header::decode(bytes),
-        None => Err(sqlrep_ltx::LtxError::Short { part: "header" }),
-    };
-    let header = header.and_then(|header| check_name(file, &header).map(|()| header));
-    header.map_err(|source| BackupError::Damaged {
-        file: format!("{} of {}", file, store.name()),
-        source,
-    })
-}
-
 /// The last step of the cheapest path to one transaction.
 #[derive(Clone, Copy)]
 struct Step {
@@ -383,6 +299,7 @@ impl Paths {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::{FileId, Level};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 

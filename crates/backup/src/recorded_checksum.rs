@@ -4,7 +4,7 @@
 //! together. A merged file keeps it under another mark than an upload, because writers of all
 //! releases conclude from an upload's mark that they may continue after that file.
 
-use crate::databases::is_manifest;
+use crate::manifest_schema::is_manifest;
 use crate::stamp::Stamp;
 use sqlrep_ltx::{Header, is_lock_page, page_checksum};
 use std::io::{self, Read};

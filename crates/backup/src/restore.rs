@@ -8,10 +8,11 @@
 //! restore then makes a new plan, and continues from the transaction that it has reached.
 
 use crate::error::{BackupError, local};
+use crate::headers::{check_name, invalid};
 use crate::plan::{Goal, Plan};
 use crate::reader::{Reader, SEQUENTIAL, classify_read_error};
 use crate::recorded_checksum;
-use crate::store::{FileId, Store, StoredFile};
+use crate::store::{Store, StoredFile};
 use sqlrep_ltx::{Decoder, Header, LtxError, PageSize, Txid, is_lock_page};
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -269,21 +270,6 @@ pub(crate) fn read_pages(
     }
     grown.end().map_err(named)?;
     Ok(header)
-}
-
-fn invalid(what: String) -> LtxError {
-    LtxError::Invalid { what }
-}
-
-/// Verifies that the transaction range in a file's header matches the file's name.
-pub(crate) fn check_name(file: FileId, header: &Header) -> Result<(), LtxError> {
-    if (header.min, header.max) != (file.min, file.max) {
-        let (min, max) = (header.min, header.max);
-        return Err(invalid(format!(
-            "the header covers transactions {min} to {max}, which doesn't match the file name"
-        )));
-    }
-    Ok(())
 }
 
 /// Verifies that a file matches its name and can follow the previous file.

@@ -3,6 +3,7 @@
 //! Nothing records the progress of a rotation. It follows from the headers of the files, so it
 //! survives any crash or failover.
 
+pub use crate::old_keys::{has_old_key, target};
 pub use crate::store::{KeyState, Keyring};
 
 use crate::configuration::ConfigurationFiles;
@@ -15,42 +16,6 @@ use std::sync::Arc;
 
 /// Number of backups that are examined at once, and of concurrent requests for each.
 const CONCURRENCY: usize = 8;
-
-/// Returns the key that encrypts, if it is meant to replace other keys of the store.
-#[must_use]
-pub fn target(store: &dyn Store) -> Option<String> {
-    let state = store.keyring()?.state();
-    (state.all.len() > 1 && !state.is_waiting()).then_some(state.encrypting)
-}
-
-/// Returns whether a backup needs a snapshot, with a new TXID, to get away from an old key.
-///
-/// # Errors
-///
-/// Fails if a request to the destination fails.
-pub async fn has_old_key(store: &dyn Store) -> Result<bool, BackupError> {
-    has_old_key_in(store, &list_files(store).await?).await
-}
-
-/// Examines the base, and the newest files, from which a writer continues. If there are files
-/// between them, the database has changed, and gets a periodic snapshot anyway.
-pub(crate) async fn has_old_key_in(
-    store: &dyn Store,
-    files: &[StoredFile],
-) -> Result<bool, BackupError> {
-    let (Some(keyring), Some(target)) = (store.keyring(), target(store)) else {
-        return Ok(false);
-    };
-    let plan = Plan::longest(files);
-    for file in files {
-        if (plan.files.first() == Some(file) || file.id.max == plan.txid)
-            && keyring.key_of(*file).await?.as_ref() != Some(&target)
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
 
 /// The files that need one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use crate::clock_steps::format_time;
 use crate::error::BackupError;
-use crate::plan::{Plan, list_files};
+use crate::plan::Plan;
 use crate::restore::{Restored, restore};
+use crate::store::listing::list_files;
 use crate::store::{Store, StoredFile};
 use sqlrep_env::Retry;
 use std::path::Path;

@@ -2,9 +2,10 @@
 //! tools ignore the stamp, and drop it when they compact files.
 
 use crate::error::BackupError;
-use crate::plan::{header, newest};
+use crate::headers::header;
+use crate::origin::Origin;
+use crate::store::listing::newest;
 use crate::store::{Level, Store};
-use crate::writer::Origin;
 use sqlrep_ltx::{Header, Txid};
 
 /// Identifies a stamp, and its version, in the reserved bytes of a header.

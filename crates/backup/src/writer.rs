@@ -9,11 +9,13 @@
 use crate::blocking::{self, Kind};
 use crate::clock_steps::{ClockStep, SKEW_MAX_MS};
 use crate::error::BackupError;
+use crate::headers::{header, listed_header};
 use crate::monitor::{Damage, Monitor};
-use crate::plan::{header, listed_header, newest};
+use crate::origin::Origin;
 use crate::reader::{LOW_MEMORY, Reader, classify_read_error};
 use crate::recorded_checksum::for_merged_file;
 use crate::restore::GrowthCheck;
+use crate::store::listing::newest;
 use crate::store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
 use sqlrep_ltx::{Encoder, Header, LtxError, PageSize, TRAILER_BYTES, Txid, Wal};
 use std::cmp::Reverse;
@@ -39,35 +41,6 @@ pub trait PageSource: Send {
     ///
     /// Fails if the page can't be read.
     fn next(&mut self, page: &mut [u8]) -> Result<Option<u32>, Box<dyn Error + Send + Sync>>;
-}
-
-/// Header fields that describe the source of a level 0 file, so that a later writer can resume from
-/// it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
-    /// The WAL range from which the pages were read.
-    pub wal: Wal,
-    /// The id of the writer.
-    pub node: u64,
-    /// Bytes whose meaning is defined by the source.
-    pub reserved: [u8; 20],
-}
-
-impl Default for Origin {
-    /// Returns an origin without a WAL. Litestream interprets an empty range directly after the WAL
-    /// header as a restarted WAL, and continues with a full copy of the database.
-    fn default() -> Self {
-        let wal = Wal {
-            offset: 32,
-            ..Wal::default()
-        };
-        let (node, reserved) = (0, [0; 20]);
-        Self {
-            wal,
-            node,
-            reserved,
-        }
-    }
 }
 
 /// Appends transactions and snapshots to one backup.

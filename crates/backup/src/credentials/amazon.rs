@@ -3,7 +3,7 @@
 use super::profiles::{ProfileFiles, Profiles, Section};
 use super::request::{Document, TokenRequest, header_text, lifetime_until};
 use super::{Clients, Source, read_trimmed};
-use crate::destination::Secret;
+use crate::secret::Secret;
 use async_trait::async_trait;
 use hyper::Method;
 use object_store::aws::{AwsAuthorizer, AwsCredential};

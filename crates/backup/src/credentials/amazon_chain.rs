@@ -5,7 +5,8 @@ use super::METADATA_ADDRESS;
 use super::amazon::{AmazonSource, Keys, Role};
 use super::amazon_hosts::AmazonHosts;
 use super::profiles::{Profiles, Section};
-use crate::destination::{Secret, Variables, expand_home};
+use crate::environment::{Variables, expand_home};
+use crate::secret::Secret;
 use std::path::PathBuf;
 use url::{Host, Url};
 

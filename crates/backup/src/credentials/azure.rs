@@ -3,7 +3,8 @@
 
 use super::request::{Document, TokenRequest, encode_form};
 use super::{Clients, METADATA_ADDRESS, Source, read_trimmed};
-use crate::destination::{Secret, Variables};
+use crate::environment::Variables;
+use crate::secret::Secret;
 use async_trait::async_trait;
 use hyper::Method;
 use object_store::azure::AzureCredential;

@@ -3,7 +3,7 @@
 
 use super::request::{Document, TokenRequest, lifetime_until};
 use super::{Clients, METADATA_ADDRESS, Source, read_trimmed};
-use crate::destination::{Variables, expand_home};
+use crate::environment::{Variables, expand_home};
 use async_trait::async_trait;
 use hyper::Method;
 use object_store::gcp::GcpCredential;

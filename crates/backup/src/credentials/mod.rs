@@ -22,8 +22,8 @@ pub(crate) use amazon_hosts::AmazonHosts;
 pub(crate) use azure::AzureSource;
 pub(crate) use google::{GoogleAccess, GoogleSource};
 
-use crate::destination::Variables;
-use crate::store::Https;
+use crate::environment::Variables;
+use crate::https::Https;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use object_store::CredentialProvider;

@@ -2,7 +2,7 @@
 //! `~/.aws/credentials`.
 
 use super::read_trimmed;
-use crate::destination::{Variables, expand_home};
+use crate::environment::{Variables, expand_home};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 

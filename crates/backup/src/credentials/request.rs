@@ -1,8 +1,8 @@
 //! Requests to token and metadata services, and the fields of their JSON responses.
 
 use super::time_until;
-use crate::destination::Secret;
-use crate::store::read_small_body;
+use crate::https::read_small_body;
+use crate::secret::Secret;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, StatusCode};

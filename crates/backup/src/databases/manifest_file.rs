@@ -2,6 +2,7 @@
 
 use super::manifest::{Listed, Manifest, Upload};
 use crate::error::BackupError;
+use crate::manifest_schema::SCHEMA;
 use crate::plan::Plan;
 use crate::stamp::Stamp;
 use crate::store::Store;
@@ -23,22 +24,6 @@ const VERSION: i64 = 1;
 /// The place of the file's checksum, which SQLite knows as `application_id`. Every transaction
 /// stores the first page, so the checksum reveals pages from two histories with the same numbers.
 const CHECKSUM: Range<usize> = 68..72;
-
-const SCHEMA: &str = "\
-CREATE TABLE databases (id TEXT PRIMARY KEY, name TEXT NOT NULL, bytes_max INTEGER NOT NULL, \
-deleted_ms INTEGER, purged_ms INTEGER, due_ms INTEGER, txid TEXT, cluster TEXT, log_index TEXT, \
-checksum TEXT, page_bytes INTEGER, pages INTEGER, unix_ms INTEGER) WITHOUT ROWID;
-CREATE TABLE settings (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;";
-
-/// Returns whether this is the first page of a manifest.
-pub(crate) fn is_manifest(first_page: &[u8]) -> bool {
-    let has = |table: &str| {
-        first_page
-            .windows(table.len())
-            .any(|it| it == table.as_bytes())
-    };
-    SCHEMA.lines().all(|table| has(table.trim_end_matches(';')))
-}
 
 /// Returns the file that `plan` restores.
 pub(crate) async fn download(

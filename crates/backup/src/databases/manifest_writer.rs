@@ -6,12 +6,14 @@
 
 use super::manifest::{Listed, Manifest};
 use super::manifest_file::{ManifestFile, PAGE_BYTES, download, invalid};
-use super::{MANIFEST_PATH, Requirement, below, resume};
+use super::paths::{MANIFEST_PATH, below};
+use super::{Requirement, resume};
 use crate::error::BackupError;
+use crate::origin::Origin;
 use crate::plan::{Goal, Plan};
 use crate::stamp::Stamp;
 use crate::store::Store;
-use crate::writer::{Origin, PageSource, Writer};
+use crate::writer::{PageSource, Writer};
 use futures_util::TryFutureExt;
 use sqlrep_env::{Clock, DatabaseId};
 use sqlrep_ltx::{PageSize, Txid};

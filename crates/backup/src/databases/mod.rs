@@ -15,53 +15,29 @@ mod buffers;
 mod manifest;
 pub(crate) mod manifest_file;
 mod manifest_writer;
+mod paths;
 mod requirement;
 mod upkeep;
 
 pub use buffers::Buffers;
 pub use manifest::{Listed, Manifest, Upload, digest};
-pub(crate) use manifest_file::is_manifest;
 pub use manifest_writer::ManifestWriter;
 pub(crate) use manifest_writer::Pages;
+pub use paths::{database_path, database_store, find_manifest, manifest_stamp};
 pub use requirement::Requirement;
 pub use upkeep::{Need, Upkeep, delete_all, find_damage, maintain, resume};
 
 use crate::error::BackupError;
-use crate::owner::{Owner, Provenance};
-use crate::plan::{Goal, Plan, list_files, list_uploads, missing, newest};
+use crate::owner::Owner;
+use crate::plan::{Goal, Plan, REQUIREMENT_NOTE, missing};
 use crate::salvage::{is_loss, read_last_intact};
-use crate::stamp::Stamp;
+use crate::store::listing::{list_files, newest};
 use crate::store::{FileId, Level, Store};
-use requirement::{NOTE, unmet};
+use paths::{MANIFEST_PATH, below};
+use requirement::unmet;
 use sqlrep_env::{Clock, DatabaseId};
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
-
-const MANIFEST_PATH: &str = "dbs/catalog";
-
-/// Returns the path of a named database's backup, relative to the destination.
-#[must_use]
-pub fn database_path(id: DatabaseId) -> String {
-    format!("dbs/{id}")
-}
-
-fn below(root: &dyn Store, path: &str) -> Result<Arc<dyn Store>, BackupError> {
-    root.below(path).ok_or_else(|| BackupError::Unknown {
-        what: format!(
-            "{} can't hold the backups of several databases",
-            root.name()
-        ),
-    })
-}
-
-/// Returns the backup of a named database at the destination `root`.
-///
-/// # Errors
-///
-/// Fails if the store is an application's own, which holds only one backup.
-pub fn database_store(root: &dyn Store, id: DatabaseId) -> Result<Arc<dyn Store>, BackupError> {
-    below(root, &database_path(id))
-}
 
 /// Returns the databases whose listed files don't lead to the transaction that `expected` has for
 /// their ID. A concurrent compaction can cause a false result.
@@ -84,31 +60,6 @@ pub async fn find_incomplete(
         }
     }
     Ok(incomplete)
-}
-
-/// Returns the backup of the manifest at the destination `root`, if there is one.
-///
-/// # Errors
-///
-/// Fails if a request to the destination fails.
-pub async fn find_manifest(root: &dyn Store) -> Result<Option<Arc<dyn Store>>, BackupError> {
-    match root.below(MANIFEST_PATH) {
-        Some(store) if !list_uploads(&*store).await?.is_empty() => Ok(Some(store)),
-        _ => Ok(None),
-    }
-}
-
-/// Returns the newest transaction of the manifest and its stamp, whose checksum is the [`digest`]
-/// of the live databases.
-///
-/// # Errors
-///
-/// Fails if a request to the destination fails.
-pub async fn manifest_stamp(root: &dyn Store) -> Result<Option<(Txid, Stamp)>, BackupError> {
-    match find_manifest(root).await? {
-        Some(store) => Ok(Provenance::read(&store).await?.stamp),
-        None => Ok(None),
-    }
 }
 
 /// Returns the newest manifest, or the newest one from before a time in milliseconds since 1970.
@@ -224,7 +175,7 @@ async fn needs_manifest(root: &dyn Store, owner: Option<Owner>) -> Result<bool, 
                 let what = format!(
                     "{}: {MANIFEST_PATH} was written by another owner than the default database; \
                      let the new owner complete its backup if it is a cluster, restore each \
-                     database with `sqlrep restore`, or move dbs/ and {NOTE} away to restore only \
+                     database with `sqlrep restore`, or move dbs/ and {REQUIREMENT_NOTE} away to restore only \
                      the default database",
                     root.name()
                 );

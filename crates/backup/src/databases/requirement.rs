@@ -5,14 +5,13 @@
 //! Invariant: the file names a transaction only after it is stored. It must therefore be read
 //! before the manifest's files are listed. A late write by a former leader can only lower it.
 
-use super::{MANIFEST_PATH, manifest_stamp};
+use super::paths::{MANIFEST_PATH, manifest_stamp};
 use crate::error::BackupError;
 use crate::owner::Owner;
+use crate::plan::REQUIREMENT_NOTE;
 use crate::store::Store;
 use serde_json::{Value, json};
 use sqlrep_ltx::Txid;
-
-pub(super) const NOTE: &str = "sqlrep-databases";
 
 /// What a restore expects of the manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,7 +35,7 @@ impl Requirement {
     /// Fails if a request to the destination fails.
     pub async fn read(root: &dyn Store) -> Result<Option<Self>, BackupError> {
         // A damaged file still shows that there must be a manifest.
-        let text = root.note(NOTE).await?;
+        let text = root.note(REQUIREMENT_NOTE).await?;
         Ok(text.map(|text| Self::decode(&text).unwrap_or_else(Self::any)))
     }
 
@@ -114,7 +113,8 @@ impl Requirement {
     }
 
     pub(super) async fn write(&self, root: &dyn Store) -> Result<(), BackupError> {
-        root.set_note(NOTE, Some(self.encode().into())).await
+        root.set_note(REQUIREMENT_NOTE, Some(self.encode().into()))
+            .await
     }
 }
 

@@ -7,12 +7,14 @@
 use super::Buffers;
 use crate::compactor::{is_outdated, is_snapshot_overdue};
 use crate::error::BackupError;
+use crate::headers::listed_header;
 use crate::levels::{
     Levels, Listing, delete_expired_of, delete_files, is_due, merge_all, unmerged,
 };
 use crate::monitor::{Damage, Monitor};
-use crate::plan::{Plan, list_files, listed_header};
-use crate::rotation::has_old_key_in;
+use crate::old_keys::has_old_key_in;
+use crate::plan::Plan;
+use crate::store::listing::list_files;
 use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer::Writer;
 use sqlrep_ltx::Txid;

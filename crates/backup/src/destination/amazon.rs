@@ -2,10 +2,11 @@
 
 use super::settings::Settings;
 use super::url::endpoint;
-use super::{Secret, Variables, expand_home};
 use crate::credentials::{AmazonEnvironment, AmazonSource, Clients, is_region, read_trimmed};
+use crate::environment::{Variables, expand_home};
 use crate::error::{BackupError, settings};
-use crate::store::{Bucket, Conditions, Parts, S3Client, S3Options, SharedClient};
+use crate::remote::{Bucket, Conditions, Parts, S3Client, S3Options, SharedClient};
+use crate::secret::Secret;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::Uri;

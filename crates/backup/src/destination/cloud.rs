@@ -4,12 +4,15 @@
 use super::amazon::Amazon;
 use super::settings::Settings;
 use super::url::endpoint;
-use super::{Secret, Variables};
 use crate::credentials::{
     self, AmazonEnvironment, AzureSource, Clients, GoogleAccess, GoogleSource, cloud_variables,
 };
+use crate::environment::Variables;
 use crate::error::{BackupError, settings};
-use crate::store::{Bucket, Https, KeyLayout, ObjectStorage, SharedClient};
+use crate::https::Https;
+use crate::remote::{Bucket, ObjectStorage, SharedClient};
+use crate::secret::Secret;
+use crate::store::KeyLayout;
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use object_store::{BackoffConfig, RetryConfig, StaticCredentialProvider};

@@ -4,6 +4,7 @@
 //! file is parsed, so a password may contain any character. Unsupported settings that don't affect
 //! a restore are rejected only for replication.
 
+mod database;
 mod directory;
 mod entry;
 mod schedule;
@@ -13,11 +14,12 @@ pub use directory::DatabaseDirectory;
 pub use entry::ConfigEntry;
 
 use super::settings::{Settings, is_common};
-use super::{Destination, Variables, yaml};
+use super::yaml;
+use crate::environment::Variables;
 use crate::error::{BackupError, settings};
 use crate::heartbeat::Heartbeat;
-use crate::levels::Levels;
 use crate::sqlite::Tuning;
+pub use database::Database;
 use entry::Defaults;
 use schedule::Schedule;
 use section::Section;
@@ -30,24 +32,6 @@ use std::time::Duration;
 /// The default and the minimum of `heartbeat-interval`, as in Litestream.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(60);
-
-/// A configured database and its backup settings.
-#[derive(Clone, Debug)]
-pub struct Database {
-    /// Path of the database file.
-    pub path: PathBuf,
-    /// The backup destination.
-    pub place: Destination,
-    /// Interval over which changes are batched, or `None` if it isn't configured.
-    pub sync_interval: Option<Duration>,
-    /// The compaction schedule and retention policy.
-    pub levels: Levels,
-}
-
-impl Database {
-    /// The default of [`sync_interval`](Self::sync_interval), as in Litestream.
-    pub const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-}
 
 /// The section `logging` of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -192,7 +176,11 @@ impl Config {
         }
         top.end()?;
         for node in entries {
-            entry::add(&mut config, node, &defaults)?;
+            let entry = entry::parse(node, &defaults, &mut config.warnings)?;
+            if entry.directory.is_none() {
+                config.databases.push(entry.database.clone());
+            }
+            config.entries.push(entry);
         }
         Ok(config)
     }

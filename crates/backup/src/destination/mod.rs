@@ -15,25 +15,22 @@
 mod amazon;
 mod cloud;
 mod config;
-mod secret;
 mod settings;
 mod sftp;
 mod url;
 mod yaml;
 
 pub use config::{Config, ConfigEntry, Database, DatabaseDirectory, LogSettings};
-pub use secret::Secret;
 
 use crate::encryption::BackupKey;
+use crate::environment::{Variables, expand_home};
 use crate::error::{BackupError, settings};
-use crate::store::{DirectoryStore, EitherLayout, Login, NamedFiles, Sftp, Store};
+use crate::remote::{Login, Sftp};
+use crate::store::{DirectoryStore, EitherLayout, NamedFiles, Store};
 use settings::Settings;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-
-/// A function that looks up an environment variable.
-pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// A validated backup destination. Creating one doesn't contact the destination.
 #[derive(Clone)]
@@ -70,12 +67,7 @@ impl Destination {
     /// Returns whether `text` is a URL rather than a file system path.
     #[must_use]
     pub fn is_url(text: &str) -> bool {
-        text.split_once("://").is_some_and(|(scheme, _)| {
-            !scheme.is_empty()
-                && scheme
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-        })
+        url::has_scheme(text)
     }
 
     /// Parses a URL or a directory path. `variables` looks up environment variables.
@@ -115,7 +107,10 @@ impl Destination {
                 &mut settings,
                 variables,
             )?)),
-            "sftp" => sftp::parse(&mut settings, variables)?,
+            "sftp" => {
+                let (login, path) = sftp::parse(&mut settings, variables)?;
+                Kind::Sftp(Box::new(login), path)
+            }
             other => {
                 return Err(crate::error::settings(format!(
                     "unsupported destination type {other}"
@@ -180,14 +175,6 @@ fn directory_path(
     let path = settings.require("file", "path")?;
     url::check_not_mistyped(&path)?;
     Ok(expand_home(&path, variables))
-}
-
-/// Expands a leading `~/` to the user's home directory.
-pub(crate) fn expand_home(path: &str, variables: Variables<'_>) -> PathBuf {
-    match (path.strip_prefix("~/"), variables("HOME")) {
-        (Some(rest), Some(home)) => PathBuf::from(home).join(rest),
-        _ => path.into(),
-    }
 }
 
 #[cfg(test)]

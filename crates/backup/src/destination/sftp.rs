@@ -1,13 +1,18 @@
 //! The settings of an SFTP destination.
 
 use super::settings::Settings;
-use super::{Kind, Secret, Variables, expand_home};
+use crate::environment::{Variables, expand_home};
 use crate::error::{BackupError, settings};
-use crate::store::Login;
+use crate::remote::Login;
+use crate::secret::Secret;
 use russh::keys::PublicKey;
 use std::path::PathBuf;
 
-pub(super) fn parse(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupError> {
+/// Returns the login, and the path on the server.
+pub(super) fn parse(
+    given: &mut Settings,
+    variables: Variables<'_>,
+) -> Result<(Login, String), BackupError> {
     let host = given.require("sftp", "host")?;
     let (host, port) = match host.rsplit_once(':') {
         Some((name, port)) if !name.ends_with(':') && !port.ends_with(']') => {
@@ -49,7 +54,7 @@ pub(super) fn parse(given: &mut Settings, variables: Variables<'_>) -> Result<Ki
         "" => "/",
         path => path,
     };
-    Ok(Kind::Sftp(Box::new(login), path.to_owned()))
+    Ok((login, path.to_owned()))
 }
 
 /// Parses a public key. It may follow a host name, as in the output of `ssh-keyscan`.

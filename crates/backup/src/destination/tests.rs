@@ -3,6 +3,7 @@
 mod whitespace;
 
 use super::*;
+use crate::secret::Secret;
 use proptest::prelude::*;
 use std::time::Duration;
 

@@ -1,13 +1,21 @@
 //! Converts Litestream's URLs to settings. Errors never quote the URL, because it may contain a
 //! password.
 
-use super::Destination;
 use super::settings::Settings;
 use crate::error::{BackupError, settings};
 use crate::redact::redact_url;
 use percent_encoding::percent_decode_str;
 use std::net::IpAddr;
 use url::{ParseError, Url};
+
+pub(super) fn has_scheme(text: &str) -> bool {
+    text.split_once("://").is_some_and(|(scheme, _)| {
+        !scheme.is_empty()
+            && scheme
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    })
+}
 
 fn invalid_url(error: ParseError) -> BackupError {
     settings(format!("invalid destination URL: {error}"))
@@ -24,7 +32,7 @@ fn plain(text: &str) -> Result<String, BackupError> {
 pub(super) fn parse_settings(text: &str) -> Result<Settings, BackupError> {
     let mut found = Settings::default();
     let file = text.strip_prefix("file://");
-    if file.is_some() || !Destination::is_url(text) {
+    if file.is_some() || !has_scheme(text) {
         let (path, query) = file.map_or((text, ""), |rest| {
             rest.split_once('?').unwrap_or((rest, ""))
         });

@@ -6,9 +6,8 @@
 use super::range::{Parts, stored_range};
 use super::{BackupKey, HEADER_BYTES_MAX};
 use crate::error::BackupError;
-use crate::store::{
-    Content, FileId, KeyState, Keyring, Level, Listings, Store, StoredFile, database_bytes,
-};
+use crate::store::file::database_bytes;
+use crate::store::{Content, FileId, KeyState, Keyring, Level, Listings, Store, StoredFile};
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::collections::BTreeMap;

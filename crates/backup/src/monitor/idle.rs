@@ -5,35 +5,12 @@
 //! bytes to see that files still exist. It never reports damage itself: any doubt leads to a full
 //! check.
 
+use super::intact::Intact;
 use super::{Damage, Monitor};
 use crate::error::BackupError;
 use crate::store::{FileId, Level, StoredFile};
 use sqlrep_ltx::Txid;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Number of checks for each level that is listed again.
-const CHECKS_PER_LISTING: usize = 4;
-
-/// The listing of a backup in which no damage was found.
-#[derive(Debug)]
-pub(super) struct Intact {
-    /// The last transaction that the writer had stored.
-    stored: Txid,
-    files: Vec<StoredFile>,
-    /// Number of checks since all levels were listed.
-    checks: usize,
-}
-
-impl Intact {
-    /// Returns the level whose turn it is to be listed, if any.
-    fn next_level(&self) -> Option<Level> {
-        let used = self.files.iter().map(|file| file.id.level);
-        let levels: BTreeSet<Level> = used.chain([Level::CHANGES, Level::SNAPSHOTS]).collect();
-        let turn = self.checks / CHECKS_PER_LISTING % levels.len();
-        let is_due = self.checks.is_multiple_of(CHECKS_PER_LISTING);
-        levels.into_iter().nth(turn).filter(|_| is_due)
-    }
-}
 
 impl Monitor {
     /// Like [`check`](Self::check), but sends few requests if `stored` is the same as in the

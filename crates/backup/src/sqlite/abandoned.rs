@@ -6,10 +6,11 @@
 //! number would stand for two states. That number is skipped instead.
 
 use crate::error::BackupError;
+use crate::headers::header;
 use crate::monitor::Damage;
-use crate::plan::{header, newest};
+use crate::origin::Origin;
+use crate::store::listing::newest;
 use crate::store::{FileId, Store};
-use crate::writer::Origin;
 use sqlrep_ltx::Txid;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -18,10 +18,12 @@ mod checksum;
 mod control;
 mod files;
 mod identity;
+mod options;
 mod ownership;
 mod pages;
 mod replicator;
 mod retry;
+mod run;
 mod tuning;
 mod validation;
 mod wal;
@@ -34,17 +36,18 @@ pub use tuning::Tuning;
 
 use crate::error::BackupError;
 use crate::lease::{LeaseFile, LeaseGuard};
-use crate::levels::Levels;
 use crate::store::Store;
 use crate::writer::Writer;
 use abandoned::Abandoned;
 use capture::{Capture, is_open_elsewhere, source_error};
 use files::Version;
-use ownership::{Admission, Ownership};
+pub use options::ReplicateOptions;
+use ownership::Admission;
 use replicator::{Interrupt, Replicator};
 use retry::{Backoff, RETRY_DELAY_MIN, is_unusable_database};
+use run::{Run, wait_for_shutdown};
 use sqlrep_env::{Env, Retry};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -60,35 +63,6 @@ const REOPENS_MAX: u32 = 10;
 
 /// After the database has been open for this long, a failure starts with the shortest delay again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
-
-/// Options for [`replicate`].
-#[derive(Clone, Debug)]
-pub struct ReplicateOptions {
-    /// Minimum interval between two level 0 files.
-    pub interval: Duration,
-    /// The compaction schedule and retention policy.
-    pub levels: Levels,
-    /// Whether to stop as soon as everything has been uploaded. Such a run ends with the snapshot,
-    /// compaction and retention that have become due since the previous run.
-    pub once: bool,
-    /// Maximum size of the WAL while the destination is unavailable. Beyond this size the WAL is
-    /// released, and the whole database is uploaded later.
-    pub log_bytes_max: u64,
-}
-
-/// The state of one call of [`replicate`] that is kept when the database is reopened.
-struct Run {
-    path: PathBuf,
-    env: Env,
-    settings: ReplicateOptions,
-    control: ReplicateControl,
-    stop: watch::Receiver<bool>,
-    store: Arc<dyn Store>,
-    /// See `LeaseGuard::tenure`.
-    tenure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
-    abandoned: Abandoned,
-    ownership: Mutex<Ownership>,
-}
 
 /// A writer and a database that were opened again.
 struct Resumed {
@@ -163,14 +137,6 @@ async fn wait_for_database(path: &Path, mut stop: watch::Receiver<bool>) -> bool
         () = created => true,
         // A short-lived application may have created the database since the last poll.
         () = wait_for_shutdown(&mut stop) => path.exists(),
-    }
-}
-
-/// Completes when shutdown is requested.
-async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
-    if stop.wait_for(|stop| *stop).await.is_err() {
-        // The sender was dropped, so shutdown can no longer be requested.
-        std::future::pending::<()>().await;
     }
 }
 

@@ -8,14 +8,17 @@
 
 use super::capture::{self, Capture};
 use super::files::Version;
+use super::run::{Ownership, Run, wait_for_shutdown};
 use super::watcher::ChangeWatcher;
-use super::{Run, checksum, identity, wait_for_shutdown};
+use super::{checksum, identity};
 use crate::error::BackupError;
+use crate::headers::listed_header;
 use crate::lease::{Lease, LeaseFile};
 use crate::owner::Owner;
-use crate::plan::{Goal, Plan, list_uploads, listed_header};
+use crate::plan::{Goal, Plan};
 use crate::stamp::Stamp;
 use crate::store::Level;
+use crate::store::listing::list_uploads;
 use crate::succession::{Rejection, RestoreRecord};
 use crate::writer::Writer;
 use sqlrep_ltx::Header;
@@ -25,14 +28,6 @@ use tokio::time::{Instant, sleep_until};
 
 /// Interval at which an unchanged successor checks the destination.
 const DESTINATION_POLL: Duration = Duration::from_secs(15);
-
-/// A copy of the local records. It outlives a replaced directory, and their removal by the
-/// replication of the same database to another destination.
-#[derive(Default)]
-pub(super) struct Ownership {
-    writer: Option<u64>,
-    restore: Option<RestoreRecord>,
-}
 
 /// The outcome of an attempt to get the lease.
 pub(super) enum Admission {

@@ -3,7 +3,7 @@
 //! A continuous replication retries without a limit. A single run, or a replication that was asked
 //! to stop, gives up after a while, because someone is waiting for its result.
 
-use super::Run;
+use super::run::Run;
 use crate::error::BackupError;
 use rusqlite::ErrorCode;
 use sqlrep_env::Retry;

@@ -1,11 +1,12 @@
 //! Periodically reads every file that a restore of the newest state needs. Unlike `Monitor`, this
 //! finds damage in large files, and in files whose size and time are unchanged.
 
-use super::Run;
+use super::run::Run;
 use crate::error::BackupError;
 use crate::monitor::{Damage, verify};
-use crate::plan::{Plan, list_files};
+use crate::plan::Plan;
 use crate::store::Store;
+use crate::store::listing::list_files;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;

@@ -6,14 +6,14 @@
 use super::KeyLayout;
 
 /// The directory in which Litestream 0.3 keeps its files.
-pub(super) const GENERATIONS: &str = "generations";
+pub(crate) const GENERATIONS: &str = "generations";
 
 /// Description of a Litestream 0.3 backup, for error messages.
-pub(super) const VERSION_0_3: &str =
+pub(crate) const VERSION_0_3: &str =
     "a Litestream 0.3 backup, which sqlrep can't read; restore it with `litestream restore`";
 
 /// Returns whether `name` is a valid name for a directory below [`GENERATIONS`].
-pub(super) fn is_generation(name: &str) -> bool {
+pub(crate) fn is_generation(name: &str) -> bool {
     name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
@@ -23,7 +23,7 @@ pub(super) fn is_generation(name: &str) -> bool {
 /// sqlrep's keys begin with `path`, which has no slash at either end. Litestream uses `spelling`,
 /// the setting as the user wrote it. It uses that value verbatim on S3, and keeps a leading slash
 /// on other stores. The object store client can list such keys, but can't read them.
-pub(super) fn level_prefixes(names: KeyLayout, path: &str, spelling: &str) -> Vec<String> {
+pub(crate) fn level_prefixes(names: KeyLayout, path: &str, spelling: &str) -> Vec<String> {
     match names {
         KeyLayout::Hexadecimal if spelling != path || path.is_empty() => {
             vec![format!("{spelling}/000")]
@@ -34,7 +34,7 @@ pub(super) fn level_prefixes(names: KeyLayout, path: &str, spelling: &str) -> Ve
 }
 
 /// Returns the key prefixes below which Litestream looks for the generations of version 0.3.
-pub(super) fn generation_prefixes(path: &str, spelling: &str) -> Vec<String> {
+pub(crate) fn generation_prefixes(path: &str, spelling: &str) -> Vec<String> {
     let prefix = join(path, &format!("{GENERATIONS}/"));
     let absolute = spelling.starts_with('/').then(|| format!("/{prefix}"));
     [prefix].into_iter().chain(absolute).collect()

@@ -5,7 +5,7 @@
 
 use super::{Content, FileId, Level, Listings, Store, StoredFile};
 use crate::error::BackupError;
-use crate::plan::list_files;
+use crate::store::listing::list_files;
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::ops::Range;
@@ -21,7 +21,7 @@ pub(crate) enum KeyLayout {
 }
 
 impl KeyLayout {
-    pub(super) fn directory(self, level: Level) -> String {
+    pub(crate) fn directory(self, level: Level) -> String {
         match self {
             Self::Hexadecimal => format!("{:04x}", level.0),
             Self::Decimal => format!("ltx/{}", level.0),

@@ -1,137 +1,35 @@
-//! The [`Store`] trait, which abstracts the storage of a backup's files, and its implementations.
+//! The [`Store`] trait, which abstracts the storage of a backup's files, and its
+//! implementation for a directory.
 
-#[cfg(feature = "places")]
-mod bucket;
 mod content;
 #[cfg(feature = "places")]
 mod directory;
+pub(crate) mod file;
 #[cfg(feature = "places")]
-mod downloads;
-#[cfg(feature = "places")]
-mod foreign;
-#[cfg(feature = "places")]
-mod http;
+pub(crate) mod foreign;
 mod keyring;
 #[cfg(feature = "places")]
 mod layout;
-#[cfg(feature = "places")]
-mod object;
-#[cfg(feature = "places")]
-mod s3;
-#[cfg(feature = "places")]
-mod sftp;
-#[cfg(feature = "places")]
-mod sftp_session;
-#[cfg(feature = "places")]
-mod ssh;
-mod temp_file;
-#[cfg(feature = "places")]
-mod unlisted;
+pub(crate) mod listing;
+pub(crate) mod temp_file;
 
-#[cfg(feature = "places")]
-pub(crate) use bucket::{Bucket, Conditions, Parts};
 pub use content::{Content, ContentWriter};
 #[cfg(feature = "places")]
 pub(crate) use directory::DirectoryStore;
-#[cfg(feature = "places")]
-pub(crate) use downloads::SharedClient;
-#[cfg(feature = "places")]
-pub(crate) use http::{Https, read_small_body};
 pub use keyring::{KeyState, Keyring};
 #[cfg(feature = "places")]
 pub(crate) use layout::{EitherLayout, KeyLayout};
-#[cfg(feature = "places")]
-pub(crate) use object::{ObjectStorage, database_bytes};
-#[cfg(feature = "places")]
-pub(crate) use s3::{S3Client, S3Options};
-#[cfg(feature = "places")]
-pub(crate) use sftp::Sftp;
-#[cfg(feature = "places")]
-pub(crate) use ssh::Login;
 pub use temp_file::create_temp_file;
 pub(crate) use temp_file::sync_directory;
 
 use crate::error::BackupError;
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_ltx::Txid;
+pub use file::{FileId, Level, StoredFile};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// Age at which an incomplete upload counts as abandoned. A younger one may belong to a writer that
-/// is still running.
-#[cfg(feature = "places")]
-const ABANDONED_AFTER: jiff::SignedDuration = jiff::SignedDuration::from_hours(24);
-
-/// A compaction level. Level 0 contains individual transactions, higher levels contain merged
-/// ranges, and level 9 contains snapshots of the whole database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Level(pub u8);
-
-impl Level {
-    /// The level of individual transactions.
-    pub const CHANGES: Self = Self(0);
-
-    /// The level of snapshots.
-    pub const SNAPSHOTS: Self = Self(9);
-
-    /// Returns all possible levels in ascending order.
-    pub fn all() -> impl DoubleEndedIterator<Item = Self> {
-        (0..=Self::SNAPSHOTS.0).map(Self)
-    }
-}
-
-/// Identifies a backup file. An id is never reused for different contents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct FileId {
-    /// The level of the file.
-    pub level: Level,
-    /// The first transaction in the file.
-    pub min: Txid,
-    /// The last transaction in the file.
-    pub max: Txid,
-}
-
-impl FileId {
-    /// Returns the file's name within its level.
-    #[must_use]
-    pub fn name(&self) -> String {
-        format!("{}-{}.ltx", self.min, self.max)
-    }
-
-    /// Parses a file name. Returns `None` if it isn't the name of a backup file.
-    #[must_use]
-    pub fn parse(level: Level, name: &str) -> Option<Self> {
-        let (min, max) = name.strip_suffix(".ltx")?.split_once('-')?;
-        let txid = |text: &str| {
-            let digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-            let whole = text.len() == 16 && text.bytes().all(digit);
-            whole.then(|| u64::from_str_radix(text, 16).ok().map(Txid))?
-        };
-        let (min, max) = (txid(min)?, txid(max)?);
-        Some(Self { level, min, max })
-    }
-}
-
-impl fmt::Display for FileId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "level {} {}", self.level.0, self.name())
-    }
-}
-
-/// A file in the listing of a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredFile {
-    /// The id of the file.
-    pub id: FileId,
-    /// Size of the file at the destination in bytes.
-    pub bytes: u64,
-    /// Modification time reported by the destination, in milliseconds since 1970. Copies and
-    /// uploads can change this time, so the time in the file's header is authoritative.
-    pub unix_ms: i64,
-}
 
 /// The files of several backups, by their names.
 pub(crate) type Listings = BTreeMap<String, Vec<StoredFile>>;
@@ -275,6 +173,7 @@ pub(crate) trait NamedFiles: Send + Sync {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use sqlrep_ltx::Txid;
 
     #[test]
     fn only_litestream_file_names_are_parsed() {

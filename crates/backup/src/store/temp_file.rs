@@ -13,7 +13,7 @@ const TEMP_SUFFIX: &str = ".sqlrep.tmp";
 
 /// Permissions of every file that holds pages of a database.
 #[cfg(any(unix, feature = "places"))]
-pub(super) const FILE_MODE: u32 = 0o600;
+pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// Creates a file that is deleted unless it is given its final name. Only its owner can read it,
 /// because the permissions of the original database aren't known here.

@@ -1,8 +1,7 @@
 //! `--each`: runs one command on many databases, a few at a time.
 
 use crate::client::node::{Client, ClientError};
-use crate::exit::Exit;
-use crate::exit::INTERRUPTED;
+use crate::exit::{Exit, INTERRUPTED};
 use crate::output::progress::Progress;
 use crate::output::terminal;
 use clap::Args;

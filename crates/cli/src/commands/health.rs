@@ -14,12 +14,13 @@ use sqlrep_launcher::Process;
 use std::error::Error;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{TcpStream, ToSocketAddrs, SocketAddr};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
+use crate::output::health_report::{Report};
 
 const REPORT_BYTES_MAX: u64 = 4096;
 

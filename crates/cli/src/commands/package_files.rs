@@ -5,9 +5,8 @@ use crate::exit::Exit;
 use crate::output::terminal;
 use clap::Command;
 use clap_complete::Shell;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 /// The place of each shell's completions below `share`.
 const COMPLETIONS: [(Shell, &str, &str); 3] = [

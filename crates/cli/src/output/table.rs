@@ -6,7 +6,7 @@ pub(crate) fn table<const N: usize>(
     header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
-    let mut table = comfy_table::Table::new();
+    let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(header).add_rows(rows);
     format!("{}\n", table.trim_fmt())

@@ -2,14 +2,14 @@
 //! database's path relative to the directory.
 
 use super::section::Section;
+use crate::destination::Destination;
 use crate::destination::settings::Settings;
-use crate::destination::{Destination, Variables};
+use crate::environment::Variables;
 use crate::error::{BackupError, local, settings};
 use glob::Pattern;
-use std::fmt;
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::{fmt, fs};
 
 /// The rules that select the databases of a directory.
 #[derive(Clone)]

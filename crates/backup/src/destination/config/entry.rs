@@ -1,13 +1,14 @@
 //! Parses one entry of `dbs`: a database or a directory of databases, with its replica.
 
+use super::Database;
 use super::directory::DatabaseDirectory;
 use super::schedule::Schedule;
 use super::section::Section;
-use super::{Config, Database};
 use crate::destination::settings::{Settings, is_common};
 use crate::destination::yaml::Node;
-use crate::destination::{Destination, Variables, expand_home, url};
+use crate::destination::{Destination, url};
 use crate::encryption::BackupKey;
+use crate::environment::{Variables, expand_home};
 use crate::error::{BackupError, settings};
 use crate::redact::redact_url;
 use crate::sqlite::Tuning;
@@ -82,12 +83,12 @@ pub(super) struct Defaults<'a> {
     pub(super) tuning: Tuning,
 }
 
-/// Parses an entry of `dbs`, and adds it to `config`.
-pub(super) fn add(
-    config: &mut Config,
+/// Parses an entry of `dbs`, and adds its warnings to `all_warnings`.
+pub(super) fn parse(
     node: Node,
     defaults: &Defaults<'_>,
-) -> Result<(), BackupError> {
+    all_warnings: &mut Vec<String>,
+) -> Result<ConfigEntry, BackupError> {
     let mut section = Section::new("dbs", Some(node))?;
     let (path, is_directory) = match (section.text("path")?, section.text("dir")?) {
         (Some(path), None) => (path, false),
@@ -104,12 +105,8 @@ pub(super) fn add(
     let entry = read(section, &path, is_directory, defaults, &mut warnings);
     let entry = entry.map_err(|error| settings(format!("{shown}: {error}")))?;
     let warnings = warnings.iter().map(|what| format!("{shown}: {what}"));
-    config.warnings.extend(warnings);
-    if !is_directory {
-        config.databases.push(entry.database.clone());
-    }
-    config.entries.push(entry);
-    Ok(())
+    all_warnings.extend(warnings);
+    Ok(entry)
 }
 
 fn read(

@@ -1,6 +1,6 @@
 //! `sqlrep restore`: restores a database file from a continuous backup.
 
-use super::arguments::{Check, RestoreArguments};
+use super::arguments::{RestoreArguments};
 use super::followed::Followed;
 use super::{block_on, follow, list, local_error, named, os_error, report_error, resolve};
 use crate::exit::Exit;
@@ -10,18 +10,18 @@ use crate::output::terminal::{self, escape_control};
 use crate::output::waiting;
 use clap::ValueEnum;
 use jiff::Timestamp;
-use rusqlite::{Connection, OpenFlags};
 use serde_json::json;
 use sqlrep_backup::{
     BackupError, Database, Destination, Goal, Owner, Plan, Provenance, Restored, Store, Txid,
     log_index_warning, record_empty_restore, record_restore, redact_url, restore_goal,
 };
 use sqlrep_env::Env;
-use sqlrep_server::Mount;
-use sqlrep_server::Signals;
+use sqlrep_server::{Mount, Signals};
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use super::integrity::{check};
+use super::time::{time};
 
 /// Runs `sqlrep restore`, and prints which state was restored.
 pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
@@ -160,7 +160,7 @@ async fn restore_once(
     let restored = restore_goal(store.clone(), plan, goal, to.to_owned()).await?;
     warn_if_before_index(&*store, arguments, restored.txid).await?;
     check(restored.path(), arguments.integrity_check)?;
-    let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
+    let (txid, bytes, time) = (restored.txid, restored.bytes, time(restored.unix_ms));
     record_restore(&restored, to)?;
     // The file is complete, so a failed request only leaves its origin unknown.
     if selected.is_default()

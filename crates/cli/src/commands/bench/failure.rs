@@ -1,8 +1,7 @@
 //! The errors of `sqlrep bench`.
 
-use super::arguments::Bench;
 use sqlrep_bench::compare::CompareError;
-use sqlrep_bench::{BenchError, Report};
+use sqlrep_bench::{BenchError};
 use std::io;
 use std::path::PathBuf;
 

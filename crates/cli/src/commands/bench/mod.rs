@@ -13,8 +13,7 @@ mod printer;
 
 pub(crate) use arguments::Bench;
 
-use crate::exit::Exit;
-use crate::exit::INTERRUPTED;
+use crate::exit::{Exit, INTERRUPTED};
 use crate::output::terminal;
 use arguments::{
     Benchmark, DeploymentKind, EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments,

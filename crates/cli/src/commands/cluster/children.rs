@@ -9,11 +9,10 @@
 use crate::exit::Exit;
 use crate::output::terminal;
 use sqlrep_launcher::{Process, Shutdown};
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use std::{fmt, io};
 use tokio::task::JoinSet;
 
 /// Timeout for a graceful shutdown, which transfers leadership, drains requests and writes a

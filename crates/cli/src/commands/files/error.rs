@@ -1,8 +1,7 @@
 //! The errors of a file transfer.
 
-use crate::client::{Client, ClientError};
+use crate::client::{ClientError};
 use sqlrep_backup::BackupError;
-use std::fs::File;
 use std::io;
 use std::path::Path;
 

@@ -405,7 +405,7 @@ pub(crate) struct NodeArguments {
     /// its initial data. May be repeated with the FILE of each --mount-database, which then moves
     /// into its named database. Default: none; the database starts empty
     #[arg(long, env = "SQLREP_INIT_FROM", value_name = "FILE", help_heading = BACKUP)]
-    #[serde(deserialize_with = "super::mount::one_or_several")]
+    #[serde(deserialize_with = "super::mount_values::one_or_several")]
     pub(crate) init_from: Vec<PathBuf>,
 
     /// Initialize a new cluster from this continuous backup. Ignored once the cluster has its

@@ -1,7 +1,7 @@
 //! The `--mount*` flags, which let applications open the cluster's database as a file.
 
 use super::arguments::NodeArguments;
-use super::mount_values::{Begin, Commits, FileMode, NamedPath, Reads};
+use super::mount_values::{Begin, Commits, NamedPath, Reads};
 use sqlrep_server::{BeginMode, Mount, MountReads};
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::path::PathBuf;

@@ -43,7 +43,7 @@ pub(crate) enum Commits {
 /// The value of `--mount-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct FileMode(u32);
+pub(crate) struct FileMode(pub(super) u32);
 
 impl FromStr for FileMode {
     type Err = String;

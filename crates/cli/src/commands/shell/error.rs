@@ -1,9 +1,8 @@
 //! The errors of a statement or a dot command.
 
-use crate::client::{Client, ClientError};
+use crate::client::{ClientError};
 use crate::commands::files::FileError;
 use sqlrep_script::ScriptError;
-use std::fs::File;
 use std::io;
 
 /// The reason why a statement or command failed.

@@ -35,12 +35,13 @@ use interrupt::Interrupts;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
-use session::{Next, Node, Session, ShellError};
+use session::{Next, Node, Session};
 use sqlrep_env::Env;
 use statements::Statements;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::path::PathBuf;
 use std::sync::Arc;
+use error::{ShellError};
 
 const HISTORY_LINES_MAX: usize = 1000;
 

@@ -4,6 +4,7 @@ use super::*;
 use rusqlite::types::Value;
 use std::cell::RefCell;
 use std::fmt::Write;
+use crate::commands::shell::format::{Rows};
 
 /// A plain SQLite database that can limit the rows that a transaction inserts into `t`.
 struct Sqlite {

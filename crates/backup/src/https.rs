@@ -1,7 +1,7 @@
 //! Adapts the HTTP client to object stores and token services. A request is cut off only if the
 //! transfer stands still, however long the whole transfer takes.
 
-use crate::destination::Variables;
+use crate::environment::Variables;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;

@@ -4,7 +4,7 @@
 //! Uploads keep the short retries of the client, because their callers must check their lease
 //! between attempts.
 
-use super::http::read_small_body;
+use crate::https::read_small_body;
 use async_trait::async_trait;
 use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
 use hyper::{Method, StatusCode};

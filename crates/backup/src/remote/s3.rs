@@ -4,9 +4,9 @@
 //! possible to add checksums and to follow a bucket to its region.
 
 use super::ABANDONED_AFTER;
-use super::http::read_small_body;
 use crate::credentials::{AmazonHosts, AmazonSource, Clients, Provider, is_region, time_until};
-use crate::destination::Secret;
+use crate::https::read_small_body;
+use crate::secret::Secret;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -2,7 +2,7 @@
 //! authentication.
 
 use super::sftp_session::SftpSession;
-use crate::destination::Secret;
+use crate::secret::Secret;
 use russh::client::{self, AuthResult, Handle, KeyboardInteractiveAuthResponse};
 use russh::keys::{
     Algorithm, HashAlg, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate, known_hosts,

@@ -1,11 +1,12 @@
 //! A backup store on S3, S3-compatible services, Google Cloud Storage or Azure Blob Storage.
 
 use super::bucket::{Bucket, Failure, PartReader};
-use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
-use super::{Content, FileId, KeyLayout, Level, Listings, NamedFiles, Store, StoredFile};
-use crate::destination::Secret;
 use crate::error::{BackupError, settings};
-use crate::levels::remove_contained;
+use crate::secret::Secret;
+use crate::store::file::database_bytes;
+use crate::store::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
+use crate::store::listing::remove_contained;
+use crate::store::{Content, FileId, KeyLayout, Level, Listings, NamedFiles, Store, StoredFile};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -15,7 +16,6 @@ use object_store::path::Path;
 use object_store::{
     Attribute, Attributes, Error, ObjectMeta, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
-use sqlrep_ltx::{HEADER_BYTES, Header};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -122,12 +122,6 @@ fn stored_file(level: Level, object: &ObjectMeta) -> Option<StoredFile> {
         bytes: object.size,
         unix_ms: object.last_modified.timestamp_millis(),
     })
-}
-
-/// Returns the size of the database that an LTX file describes, given the start of the file.
-pub(crate) fn database_bytes(start: &[u8]) -> Option<u64> {
-    let header = Header::decode(start.first_chunk::<HEADER_BYTES>()?).ok()?;
-    Some(u64::from(header.pages) * u64::from(header.page_size.bytes()))
 }
 
 /// Removes the prefix that a scheduled full backup with `timestamp` gives to a file name.

@@ -1,7 +1,7 @@
 //! Tests uploads to stores that differ from Amazon S3, or that are configured unusually.
 
 use crate::fake_cloud::{FakeCloud, Received, content, put, response, snapshot};
-use crate::store::Parts;
+use crate::remote::Parts;
 use crate::{Content, FullBackup, Header, Level, PageSize, Store, Txid};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -3,8 +3,8 @@
 //! The SFTP library's own file type isn't used, because it reads ahead without knowing where the
 //! caller will stop, and because its session can't share a channel with range reads.
 
-use super::Content;
-use super::temp_file::FILE_MODE;
+use crate::store::Content;
+use crate::store::temp_file::FILE_MODE;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt, stream};

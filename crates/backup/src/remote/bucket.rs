@@ -1,9 +1,9 @@
 //! Uploads objects to a bucket: in one request or in parts, and with or without the store's help in
 //! protecting an existing object.
 
-use super::Content;
 use super::s3::S3Client;
 use super::unlisted::Unlisted;
+use crate::store::Content;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;

@@ -3,12 +3,13 @@
 //! A file is written under a temporary name, synced if the server supports that, given its
 //! modification time, and renamed. After a connection fails, the next call reconnects.
 
-use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
+use super::ABANDONED_AFTER;
 use super::sftp_session::{SftpSession, has_status};
 use super::ssh::{HostKey, Login, connect};
-use super::{ABANDONED_AFTER, Content, FileId, KeyLayout, Level, Store, StoredFile};
 use crate::credentials::time_until;
 use crate::error::BackupError;
+use crate::store::foreign::{GENERATIONS, VERSION_0_3, is_generation};
+use crate::store::{Content, FileId, KeyLayout, Level, Store, StoredFile};
 use async_trait::async_trait;
 use bytes::Bytes;
 use jiff::Timestamp;

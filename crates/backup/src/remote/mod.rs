@@ -1,0 +1,21 @@
+//! The stores on other machines: object storage and SFTP.
+
+mod bucket;
+mod downloads;
+mod object;
+mod s3;
+mod sftp;
+mod sftp_session;
+mod ssh;
+mod unlisted;
+
+pub(crate) use bucket::{Bucket, Conditions, Parts};
+pub(crate) use downloads::SharedClient;
+pub(crate) use object::ObjectStorage;
+pub(crate) use s3::{S3Client, S3Options};
+pub(crate) use sftp::Sftp;
+pub(crate) use ssh::Login;
+
+/// Age at which an incomplete upload counts as abandoned. A younger one may belong to a writer that
+/// is still running.
+const ABANDONED_AFTER: jiff::SignedDuration = jiff::SignedDuration::from_hours(24);
