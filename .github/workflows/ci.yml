@@ -72,7 +72,7 @@ jobs:
         suites:
           - lint advisories test sweeps sim-short
           - e2e
-          - clients console litestream apps dqlite drivers replicas django
+          - clients console litestream apps dqlite drivers backups django
           - packages
           - migrations
           - containers

@@ -13,6 +13,7 @@
 
 mod api;
 mod apps;
+mod backups;
 mod cargo;
 mod clients;
 mod cluster;
@@ -34,7 +35,6 @@ mod peers;
 mod planted;
 mod portability;
 mod relay;
-mod replicas;
 mod rules;
 mod settings;
 mod signatures;
@@ -56,7 +56,7 @@ mod valgrind;
 mod watchdog_tests;
 mod width;
 
-use replicas::Scope;
+use backups::Scope;
 use sim::Build;
 use std::process::ExitCode;
 use tree::Tree;
@@ -88,8 +88,8 @@ Tests:
   migrations [--program BINARY] [TOOL...]
                           compare migration tools on sqlrep and on an ordinary file
   dqlite                  run the test suites of dqlite's clients
-  replicas [--measure]    test interoperability with Litestream, or compare speed with it
-  replicas --local        the same test without the emulators of storage services
+  backups [--measure]     test interoperability with Litestream, or compare speed with it
+  backups --local         the same test without the emulators of storage services
   console [SCREENSHOT]    test the web console in Chromium
   apps [--django-suite]   test applications that use libsqlrep, or run Django's own tests on it
   apps --packages [--program BINARY] [PART...]
@@ -137,9 +137,9 @@ fn run(words: &[&str]) -> ExitCode {
         ["drivers"] => drivers::run(&Tree::read()),
         ["migrations", ref words @ ..] => migrations::run(&Tree::read(), words),
         ["dqlite"] => dqlite::run(&Tree::read()),
-        ["replicas"] => replicas::run(&Tree::read(), Scope::All),
-        ["replicas", "--local"] => replicas::run(&Tree::read(), Scope::Local),
-        ["replicas", "--measure"] => replicas::run(&Tree::read(), Scope::Measure),
+        ["backups"] => backups::run(&Tree::read(), Scope::All),
+        ["backups", "--local"] => backups::run(&Tree::read(), Scope::Local),
+        ["backups", "--measure"] => backups::run(&Tree::read(), Scope::Measure),
         ["peers", ref words @ ..] => peers::run(&Tree::read(), words),
         ["console"] => console::run(&Tree::read(), None),
         ["console", screenshot] => console::run(&Tree::read(), Some(screenshot)),

@@ -18,7 +18,7 @@ pub(crate) enum Meaning<'a> {
     /// The cluster has one database, which every name opens.
     OnlyDatabase,
     Default,
-    Further(&'a dyn Catalog),
+    Named(&'a dyn Catalog),
 }
 
 impl Dqlite {
@@ -30,7 +30,7 @@ impl Dqlite {
         let is_alias = catalog.default_aliases().iter().any(|alias| alias == name);
         match is_alias || name == DEFAULT_DATABASE {
             true => Meaning::Default,
-            false => Meaning::Further(catalog),
+            false => Meaning::Named(catalog),
         }
     }
 
@@ -48,7 +48,7 @@ impl Dqlite {
             catalog.is_enabled().await?;
         }
         let catalog = match self.meaning(name) {
-            Meaning::Further(catalog) => catalog,
+            Meaning::Named(catalog) => catalog,
             Meaning::Default => return Ok(DEFAULT_DATABASE),
             Meaning::OnlyDatabase => {
                 if let Some(other) = self.names.add(name) {

@@ -174,7 +174,7 @@ impl Dqlite {
     pub(crate) async fn dump(&self, name: &str) -> Result<(Backup, u64), Failure> {
         let name = match self.meaning(name) {
             _ if name.len() > names::BYTES_MAX => return Err(Failure::no_database()),
-            Meaning::Further(_) => name,
+            Meaning::Named(_) => name,
             Meaning::Default => DEFAULT_DATABASE,
             Meaning::OnlyDatabase if self.names.is_known(name) => DEFAULT_DATABASE,
             Meaning::OnlyDatabase => return Err(Failure::no_database()),

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_further_name_is_reported_once() {
+    fn each_new_name_is_reported_once() {
         let names = Names::default();
         let reported = ["app", "app", "logs", "logs"].map(|name| names.add(name));
         assert_eq!(reported, [None, None, Some("app".to_owned()), None]);

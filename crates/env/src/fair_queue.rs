@@ -151,10 +151,10 @@ mod tests {
     #[test]
     fn the_reserve_of_the_queue_is_bounded_for_each_database_and_in_total() {
         let mut queue = FairQueue::new(1, 128);
-        let fill = |tenant| {
+        let fill = |id| {
             let before = queue.waiting();
-            while queue.has_room_for(DatabaseId(tenant)) {
-                queue.push(DatabaseId(tenant), queue.waiting() as u64, ());
+            while queue.has_room_for(DatabaseId(id)) {
+                queue.push(DatabaseId(id), queue.waiting() as u64, ());
             }
             queue.waiting() - before
         };

@@ -36,6 +36,7 @@
     reason = "this crate runs in the application's process, never in the simulation"
 )]
 
+mod application;
 mod board;
 mod cache;
 mod checkpoint;
@@ -62,7 +63,6 @@ mod generation;
 mod header;
 #[cfg(target_os = "linux")]
 mod held;
-mod host;
 mod link;
 mod markers;
 mod neighbors;

@@ -5,8 +5,8 @@
 
 use std::cell::Cell;
 
+use crate::application::ApplicationConnection;
 use crate::header::DEFAULT_PAGE_SIZE;
-use crate::host::Host;
 use crate::wal_mode::StoredMode;
 
 /// SQLite selects the first of these modes that starts with the pragma's value.
@@ -50,7 +50,7 @@ impl Pragmas {
 
     /// Ensures that SQLite will release the lock that it is taking on an attached mount. SQLite
     /// applies `PRAGMA locking_mode=EXCLUSIVE` to all files, but tells only the main file.
-    pub(crate) fn before_lock(&self, host: &dyn Host) -> Result<(), i32> {
+    pub(crate) fn before_lock(&self, host: &dyn ApplicationConnection) -> Result<(), i32> {
         let is_attaching = !self.has_locked.replace(true);
         if self.is_nested.get() || host.execute("PRAGMA locking_mode").as_deref() != Ok("exclusive")
         {
@@ -72,7 +72,7 @@ impl Pragmas {
     }
 
     /// Restores the mode that [`before_lock`](Self::before_lock) has suspended.
-    pub(crate) fn on_unlock(&self, host: &dyn Host) {
+    pub(crate) fn on_unlock(&self, host: &dyn ApplicationConnection) {
         if self.is_exclusive_suspended.take()
             && host.execute("PRAGMA locking_mode = EXCLUSIVE").is_err()
         {
@@ -83,7 +83,7 @@ impl Pragmas {
     /// Prepares a pragma, whose name and value are in lowercase. An error is SQLite's result code.
     pub(crate) fn prepare(
         &self,
-        host: &dyn Host,
+        host: &dyn ApplicationConnection,
         mount: &Mount,
         name: &str,
         value: Option<&str>,
@@ -113,7 +113,7 @@ impl Pragmas {
     /// Puts the connection into WAL mode if the mount is in that mode or the pragma requests it.
     fn prepare_journal_mode(
         &self,
-        host: &dyn Host,
+        host: &dyn ApplicationConnection,
         mount: &Mount,
         value: Option<&str>,
     ) -> Result<Action, i32> {
@@ -168,7 +168,7 @@ const NOT_EXCLUSIVE: &str = "locking_mode stays NORMAL, because one program must
 
 /// Ends the exclusive mode that an attached mount has inherited from its connection. In that mode,
 /// SQLite would keep reading one state forever.
-fn leave_exclusive_mode(host: &dyn Host) -> Result<(), i32> {
+fn leave_exclusive_mode(host: &dyn ApplicationConnection) -> Result<(), i32> {
     if let Some(schema) = host.quoted_schema().filter(|schema| schema != "\"main\"")
         && host.execute(&format!("PRAGMA {schema}.locking_mode"))? == "exclusive"
     {
@@ -182,7 +182,7 @@ fn leave_exclusive_mode(host: &dyn Host) -> Result<(), i32> {
 }
 
 /// SQLite would remember another size, and every later VACUUM would fail.
-fn prepare_page_size(host: &dyn Host, mount: &Mount, requested: &str) -> Action {
+fn prepare_page_size(host: &dyn ApplicationConnection, mount: &Mount, requested: &str) -> Action {
     match mount.page_size {
         Some(actual) if requested.parse() != Ok(actual) => {
             host.warn(&format!(
@@ -196,7 +196,11 @@ fn prepare_page_size(host: &dyn Host, mount: &Mount, requested: &str) -> Action 
 
 /// Once SQLite has been given a page size, only VACUUM enables `auto_vacuum`, even if the database
 /// is empty.
-fn prepare_auto_vacuum(host: &dyn Host, mount: &Mount, mode: &str) -> Result<(), i32> {
+fn prepare_auto_vacuum(
+    host: &dyn ApplicationConnection,
+    mount: &Mount,
+    mode: &str,
+) -> Result<(), i32> {
     if mount
         .page_size
         .is_some_and(|size| size != DEFAULT_PAGE_SIZE)

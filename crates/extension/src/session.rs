@@ -4,10 +4,10 @@ use sqlrep_file_format::header;
 use sqlrep_pages_wire::directory::OpenMode;
 use sqlrep_pages_wire::{BeginMode, Level, Marker, State};
 
+use crate::application::{ApplicationConnection, CommitOrder};
 use crate::client::{Begun, Client, is_shell, soon};
 use crate::error::{Error, Result};
 use crate::header::{CACHE_TEST_BYTES, CacheValidity, DEFAULT_PAGE_SIZE};
-use crate::host::{CommitOrder, Host};
 use crate::process::Owner;
 use crate::snapshot::Snapshot;
 use crate::wal_mode::WalMode;
@@ -122,7 +122,7 @@ impl Session {
         )
     }
 
-    pub(crate) fn lock(&mut self, lock: Lock, host: &dyn Host) -> Result<()> {
+    pub(crate) fn lock(&mut self, lock: Lock, host: &dyn ApplicationConnection) -> Result<()> {
         let busy_handler = || host.call_busy_handler();
         if self.snapshot.is_none() {
             // The shell's commands, such as `.dump`, read in transactions of their own, and don't
@@ -164,7 +164,7 @@ impl Session {
     /// Checks that the transaction still has the writer, if another file will commit first. SQLite
     /// locks all files before it commits any, so a failure at that point rolls back all of them.
     /// The node responds from its own state, which may lag, so the commit itself can still fail.
-    pub(crate) fn confirm_writer(&mut self, host: &dyn Host) -> Result<()> {
+    pub(crate) fn confirm_writer(&mut self, host: &dyn ApplicationConnection) -> Result<()> {
         if !self.holds_writer || host.commit_order() != CommitOrder::AfterOtherFile {
             return Ok(());
         }
@@ -185,7 +185,7 @@ impl Session {
     }
 
     /// Obtains the writer, of which the node may have made an offer, and begins a transaction.
-    fn begin_writing(&mut self, has_offer: bool, host: &dyn Host) -> Result<()> {
+    fn begin_writing(&mut self, has_offer: bool, host: &dyn ApplicationConnection) -> Result<()> {
         let level = level_of_retry();
         // Another file could commit rows of an undecided commit, whatever becomes of this one.
         let begin_chained = |client: &mut Client| match host.has_only_main() {
@@ -352,7 +352,12 @@ impl Session {
         })
     }
 
-    pub(crate) fn write(&mut self, offset: u64, image: &[u8], host: &dyn Host) -> Result<()> {
+    pub(crate) fn write(
+        &mut self,
+        offset: u64,
+        image: &[u8],
+        host: &dyn ApplicationConnection,
+    ) -> Result<()> {
         self.write_page(offset, image).map_err(|error| {
             // A commit writes page 1 first.
             let is_partial = host.commit_order() == CommitOrder::AfterOtherFile
@@ -394,7 +399,11 @@ impl Session {
 
     /// Ends phase one of a commit, or a rollback. Commits now if phase two would be too late to
     /// roll back the other files. With a super-journal, SQLite even ignores errors in phase two.
-    pub(crate) fn sync(&mut self, has_super_journal: bool, host: &dyn Host) -> Result<()> {
+    pub(crate) fn sync(
+        &mut self,
+        has_super_journal: bool,
+        host: &dyn ApplicationConnection,
+    ) -> Result<()> {
         let order = host.commit_order();
         let mut commit_if_due = || {
             if has_super_journal || (order != CommitOrder::PhaseTwo && self.is_committing()?) {
@@ -410,7 +419,7 @@ impl Session {
     }
 
     /// Runs phase two of a commit.
-    pub(crate) fn finish_commit(&mut self, host: &dyn Host) -> Result<()> {
+    pub(crate) fn finish_commit(&mut self, host: &dyn ApplicationConnection) -> Result<()> {
         self.commit().map_err(|error| match host.commit_order() {
             CommitOrder::PhaseTwo | CommitOrder::Unknown => error,
             _ => partly_committed(&error),

@@ -1,7 +1,7 @@
 //! A state machine that dispatches to the cluster's replication mode, which is selected when the
 //! data directory is opened. Higher layers use only this type.
 
-use crate::settings::{SharedSettings, StoredSettings, TENANT_RULES};
+use crate::settings::{NAMED_RULES, SharedSettings, StoredSettings};
 use crate::{Mode, NodeError};
 use bytes::Bytes;
 use sqlrep_core::{
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
-/// Number of tenants' machines from which the closed ones are forgotten.
+/// Number of named databases' machines from which the closed ones are forgotten.
 const SWEEP_MIN: usize = 256;
 
 /// A cluster member in either mode.
@@ -28,9 +28,9 @@ pub(crate) type Member = sqlrep_core::Member<Machine>;
 pub(crate) struct Machine {
     pub(crate) kind: Kind,
     shared_settings: SharedSettings,
-    /// The machines of the tenants that are in use. It is locked while the settings change, so that
-    /// no machine is opened with the old settings and then missed.
-    tenants: Lock<BTreeMap<DatabaseId, Weak<Self>>>,
+    /// The machines of the named databases that are in use. It is locked while the settings change,
+    /// so that no machine is opened with the old settings and then missed.
+    named_machines: Lock<BTreeMap<DatabaseId, Weak<Self>>>,
 }
 
 /// The state machine of one mode.
@@ -83,7 +83,7 @@ impl Machine {
         Ok(Self {
             kind,
             shared_settings,
-            tenants: Lock::default(),
+            named_machines: Lock::default(),
         })
     }
 
@@ -91,15 +91,17 @@ impl Machine {
         either!(kind of self, it => it.replica())
     }
 
-    /// Returns the replicas of this database and of the tenants that are in use.
+    /// Returns the replicas of this database and of the named databases that are in use.
     pub(crate) fn open_replicas(&self) -> Vec<Arc<Replica>> {
-        let tenants: Vec<_> = self
-            .tenants
+        let named_machines: Vec<_> = self
+            .named_machines
             .lock()
             .values()
             .filter_map(Weak::upgrade)
             .collect();
-        let all = [self].into_iter().chain(tenants.iter().map(Deref::deref));
+        let all = [self]
+            .into_iter()
+            .chain(named_machines.iter().map(Deref::deref));
         all.map(|machine| machine.replica().clone()).collect()
     }
 }
@@ -111,8 +113,8 @@ impl Databases<Self> for Machine {
             .store()
             .database(id)
             .map_err(ReplicaError::from)?;
-        let mut tenants = self.tenants.lock();
-        let open = tenants.get(&id).and_then(Weak::upgrade);
+        let mut named_machines = self.named_machines.lock();
+        let open = named_machines.get(&id).and_then(Weak::upgrade);
         // A snapshot replaces the stores. One that was fetched just before must not displace the
         // machine of its successor.
         let is_current = store.is_current();
@@ -121,21 +123,21 @@ impl Databases<Self> for Machine {
         {
             return Ok(open);
         }
-        let replica = Arc::new(self.replica().for_tenant(store));
+        let replica = Arc::new(self.replica().for_named(store));
         let kind = match &self.kind {
-            Kind::Statement(it) => Kind::Statement(it.for_tenant(replica, TENANT_RULES)?),
-            Kind::Page(it) => Kind::Page(it.for_tenant(replica)?),
+            Kind::Statement(it) => Kind::Statement(it.for_named(replica, NAMED_RULES)?),
+            Kind::Page(it) => Kind::Page(it.for_named(replica)?),
         };
         let machine = Arc::new(Self {
             kind,
             shared_settings: self.shared_settings.clone(),
-            tenants: Lock::default(),
+            named_machines: Lock::default(),
         });
         // Sweeping at each power of two takes constant time per call.
-        if tenants.len() >= SWEEP_MIN && tenants.len().is_power_of_two() {
-            tenants.retain(|_, machine| machine.strong_count() > 0);
+        if named_machines.len() >= SWEEP_MIN && named_machines.len().is_power_of_two() {
+            named_machines.retain(|_, machine| machine.strong_count() > 0);
         }
-        tenants.insert(id, Arc::downgrade(&machine));
+        named_machines.insert(id, Arc::downgrade(&machine));
         Ok(machine)
     }
 
@@ -303,12 +305,12 @@ impl sqlrep_replica::Mode for Machine {
     fn configure(&self, settings: &[u8]) -> Result<(), MachineError> {
         let settings = StoredSettings::decode(settings)
             .map_err(|error: NodeError| MachineError::new(error, Retry::Useless))?;
-        let tenants = self.tenants.lock();
+        let named_machines = self.named_machines.lock();
         either!(kind of self, it => it.set_settings(&settings.sql));
-        for tenant in tenants.values().filter_map(Weak::upgrade) {
-            either!(kind of tenant, it => it.set_settings(&settings.sql));
+        for named in named_machines.values().filter_map(Weak::upgrade) {
+            either!(kind of named, it => it.set_settings(&settings.sql));
         }
-        drop(tenants);
+        drop(named_machines);
         let replica = self.replica();
         replica
             .sql_memory()

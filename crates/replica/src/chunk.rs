@@ -75,8 +75,8 @@ const HEADER_WITH_TABLE: u8 = 2;
 const TABLE: u8 = 3;
 const RUNS: u8 = 4;
 const COMPRESSED: u8 = 5;
-/// See [`crate::tenant_transfer`].
-const TENANT: u8 = 6;
+/// See [`crate::named_transfer`].
+const NAMED_DATABASE: u8 = 6;
 const HEADER_BYTES: usize = 20;
 const HASH_BYTES: usize = 8;
 
@@ -110,8 +110,8 @@ pub(crate) enum Chunk<'a> {
     Runs(&'a [u8]),
     /// The body of `Pages` in compressed form. See [`decompress`].
     Compressed(&'a [u8]),
-    /// The description of a tenant, which precedes its pages.
-    Tenant(&'a [u8]),
+    /// The description of a named database, which precedes its pages.
+    NamedDatabase(&'a [u8]),
 }
 
 /// A run of consecutive pages: first the pages that the receiver already has, then the pages whose
@@ -263,8 +263,8 @@ pub(crate) fn put_run(out: &mut BytesMut, run: &Run) {
     out.put_u16_le(run.sent);
 }
 
-pub(crate) fn begin_tenant() -> BytesMut {
-    BytesMut::from(&[FORMAT, TENANT][..])
+pub(crate) fn begin_named() -> BytesMut {
+    BytesMut::from(&[FORMAT, NAMED_DATABASE][..])
 }
 
 /// Completes a chunk by appending its hash.
@@ -300,7 +300,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Chunk<'_>, String> {
         [FORMAT, RUNS, body @ ..] => Ok(Chunk::Runs(body)),
         [FORMAT, PAGES, rest @ ..] => Ok(Chunk::Pages(rest)),
         [FORMAT, COMPRESSED, rest @ ..] => Ok(Chunk::Compressed(rest)),
-        [FORMAT, TENANT, rest @ ..] => Ok(Chunk::Tenant(rest)),
+        [FORMAT, NAMED_DATABASE, rest @ ..] => Ok(Chunk::NamedDatabase(rest)),
         [FORMAT, kind, ..] => Err(format!("unknown chunk kind {kind}")),
         [format, ..] => Err(format!(
             "unsupported snapshot format {format}; this release reads {FORMAT}"

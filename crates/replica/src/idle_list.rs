@@ -1,4 +1,4 @@
-//! Keeps the most recently used connections of all tenants, up to a total size.
+//! Keeps the most recently used connections of all named databases, up to a total size.
 
 use std::collections::BTreeMap;
 

@@ -12,7 +12,7 @@
 //! Nothing runs inline if the application has registered SQL functions, because their run time
 //! cannot be bounded.
 
-use crate::tenant_readers::{TenantReaders, with_reader};
+use crate::named_readers::{NamedReaders, with_reader};
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_env::{Clock, Moment};
 use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, SqlSettings};
@@ -141,7 +141,7 @@ impl InlineReaders {
     /// Runs a request inline if it is known to be short. Returns `None` if a worker must run it.
     pub(crate) fn run(
         &self,
-        tenant: Option<&TenantReaders>,
+        named: Option<&NamedReaders>,
         request: &Request,
         limits: &ReadLimits,
         concurrency_max: usize,
@@ -154,7 +154,7 @@ impl InlineReaders {
             run_until: Some(limits.run_until.map_or(end, |until| until.min(end))),
             ..limits.clone()
         };
-        let result = with_reader(&mut reader, tenant, |reader| reader.run(request, &limits));
+        let result = with_reader(&mut reader, named, |reader| reader.run(request, &limits));
         if self.short.is_short(since) {
             return Some(result);
         }

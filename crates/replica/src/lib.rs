@@ -41,6 +41,8 @@ mod local_pages;
 mod memory_sink;
 pub mod messages;
 mod mode;
+mod named_readers;
+mod named_transfer;
 mod offer;
 mod page_sender;
 mod policy;
@@ -53,8 +55,6 @@ mod seed;
 mod snapshot;
 mod sql_memory;
 mod stamp;
-mod tenant_readers;
-mod tenant_transfer;
 
 pub use capture::{
     CaptureCache, Captured, ChangeCapture, ENTRY_EVENT_BYTES_MAX, LocalFailure,

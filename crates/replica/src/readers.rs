@@ -24,8 +24,8 @@
 //! Read consistency levels, waiting for a log index and choosing limits are left to the caller.
 
 use crate::inline_read::{InlineReaders, ShortQueries};
+use crate::named_readers::{IdleReaders, NamedReaders, with_reader};
 use crate::reader::Stop;
-use crate::tenant_readers::{IdleReaders, TenantReaders, with_reader};
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_core::DatabaseId;
 use sqlrep_env::{Actor, FairQueue, Lock, PoolLimit};
@@ -144,8 +144,8 @@ impl Job {
     }
 }
 
-/// A job, and the tenant that it reads instead of the default database.
-type Queued = (Job, Option<Arc<TenantReaders>>);
+/// A job, and the named database that it reads instead of the default database.
+type Queued = (Job, Option<Arc<NamedReaders>>);
 
 struct State {
     jobs: FairQueue<Queued>,
@@ -187,8 +187,8 @@ pub struct Readers {
     stops: Vec<Arc<Stop>>,
     inline: Arc<InlineReaders>,
     idle: IdleReaders,
-    /// Present in a handle that reads a tenant, and that doesn't own the pool.
-    tenant: Option<Arc<TenantReaders>>,
+    /// Present in a handle that reads a named database, and that doesn't own the pool.
+    named: Option<Arc<NamedReaders>>,
 }
 
 /// Capacity of a worker's mailbox: the wake-up message being handled, plus one that is sent while
@@ -226,13 +226,13 @@ fn wake(queue: &Arc<Queue>, workers: &Arc<Workers>, worker: usize) {
     let (queue, others) = (queue.clone(), Arc::downgrade(workers));
     let sent = workers[worker].send(move |reader| {
         let mut finished = None;
-        while let Some(((owner, (job, tenant)), next)) = queue.next(worker, finished) {
+        while let Some(((owner, (job, named)), next)) = queue.next(worker, finished) {
             finished = Some(owner);
             // If the pool was dropped, it has already rejected the queued jobs.
             if let (Some(next), Some(workers)) = (next, others.upgrade()) {
                 wake(&queue, &workers, next);
             }
-            with_reader(reader, tenant.as_deref(), |reader| {
+            with_reader(reader, named.as_deref(), |reader| {
                 job.run(reader, &queue.short)
             });
         }
@@ -287,22 +287,22 @@ impl Readers {
             stops,
             inline,
             idle: IdleReaders::new(replica, readers),
-            tenant: None,
+            named: None,
         })
     }
 
-    /// Returns a handle that reads `tenant` on this pool's workers. Its connections are opened on
+    /// Returns a handle that reads `named` on this pool's workers. Its connections are opened on
     /// demand, and closed with the handle or when others need their memory.
     #[doc(hidden)]
     #[must_use]
-    pub fn for_tenant(&self, tenant: Arc<Replica>, settings: SqlSettings) -> Self {
+    pub fn for_named(&self, named: Arc<Replica>, settings: SqlSettings) -> Self {
         Self {
             queue: self.queue.clone(),
             workers: self.workers.clone(),
             stops: Vec::new(),
             inline: self.inline.clone(),
             idle: self.idle.clone(),
-            tenant: Some(TenantReaders::new(tenant, settings, self.idle.clone())),
+            named: Some(NamedReaders::new(named, settings, self.idle.clone())),
         }
     }
 
@@ -335,7 +335,7 @@ impl Readers {
         concurrency_max: usize,
     ) -> Option<Result<Reply, ReplicaError>> {
         self.inline
-            .run(self.tenant.as_deref(), request, limits, concurrency_max)
+            .run(self.named.as_deref(), request, limits, concurrency_max)
     }
 
     /// Queues a read-only request.
@@ -366,7 +366,7 @@ impl Readers {
 
     fn push(&self, job: Job, cancel: Cancel) -> Result<ReadTicket, Job> {
         let owner = self
-            .tenant
+            .named
             .as_ref()
             .map_or(DatabaseId::DEFAULT, |it| it.id());
         let mut state = self.queue.state.lock();
@@ -387,7 +387,7 @@ impl Readers {
         }
         state
             .jobs
-            .push(owner, ticket.number, (job, self.tenant.clone()));
+            .push(owner, ticket.number, (job, self.named.clone()));
         let woken = state.select_worker();
         drop(state);
         if let Some(worker) = woken {
@@ -449,7 +449,7 @@ impl Readers {
 
 impl Drop for Readers {
     fn drop(&mut self) {
-        if self.tenant.is_none() {
+        if self.named.is_none() {
             self.end();
         }
     }

@@ -12,8 +12,8 @@
 
 use crate::chunk::{self, Chunk, Header, Run};
 use crate::local_pages::LocalPages;
+use crate::named_transfer::{NamedReceiver, NamedSender};
 use crate::page_sender::PageSender;
-use crate::tenant_transfer::{TenantReceiver, TenantSender};
 use crate::{ReplicaError, entry_end, position, split_mode_metadata, table};
 use bytes::{Bytes, BytesMut};
 use sqlrep_core::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
@@ -39,19 +39,19 @@ struct Pages {
     left: Bytes,
     is_header_sent: bool,
     default: PageSender,
-    tenants: TenantSender,
+    named_databases: NamedSender,
 }
 
 impl Source {
     /// Creates a source for the state that the pins hold.
-    pub(crate) fn of(store: Arc<Store>, pin: Pin, tenants: TenantPins) -> Self {
+    pub(crate) fn of(store: Arc<Store>, pin: Pin, named_databases: TenantPins) -> Self {
         let end = entry_end(pin.end());
         Self {
             end,
             pages: Some(Pages {
                 table: Lock::new(pin.end().side.table.chunks()),
                 left: Bytes::new(),
-                tenants: TenantSender::new(tenants, store.page_size()),
+                named_databases: NamedSender::new(named_databases, store.page_size()),
                 default: PageSender::new(pin.end().pages, store.page_size()),
                 pin,
                 store,
@@ -94,7 +94,7 @@ impl SnapshotSource for Source {
 
     fn spared_pages(&self) -> u64 {
         self.pages.as_ref().map_or(0, |pages| {
-            pages.default.omitted() + pages.tenants.omitted_pages()
+            pages.default.omitted() + pages.named_databases.omitted_pages()
         })
     }
 }
@@ -115,18 +115,18 @@ impl Pages {
             return Ok(Some(chunk::encode_table(&part)));
         }
         match self.default.is_done() {
-            true => self.tenants.next_chunk(),
+            true => self.named_databases.next_chunk(),
             false => self.default.next_chunk(&self.pin).map(Some),
         }
     }
 
     fn offered(&mut self, offer: &[u8]) -> Result<(), ReplicaError> {
-        let own = self.tenants.take_offer(offer)?;
+        let own = self.named_databases.take_offer(offer)?;
         own.map_or(Ok(()), |offer| self.default.take_offer(offer))
     }
 
     fn awaits_offer(&self) -> bool {
-        self.is_header_sent && (self.default.awaits_offer() || self.tenants.awaits_offer())
+        self.is_header_sent && (self.default.awaits_offer() || self.named_databases.awaits_offer())
     }
 
     /// Skips the first `chunks` chunks without reading their pages, and discards earlier offers.
@@ -134,10 +134,10 @@ impl Pages {
         self.table = Lock::new(self.pin.end().side.table.chunks());
         (self.left, self.is_header_sent) = (Bytes::new(), chunks > 0);
         self.default.restart(self.pin.end().pages, false);
-        self.tenants.rewind();
+        self.named_databases.rewind();
         for _ in 1..chunks {
             if self.table_part().is_none() && !self.default.skip() {
-                self.tenants.skip();
+                self.named_databases.skip();
             }
         }
     }
@@ -167,7 +167,7 @@ pub struct Sink {
     store: Arc<Store>,
     executor: Arc<dyn Executor>,
     state: Receiving,
-    tenants: TenantReceiver,
+    named_databases: NamedReceiver,
     /// `None` until pages are first offered or inherited, and again after completion. The mutex
     /// exists only to make the sink `Sync`.
     local_pages: Lock<Option<LocalPages>>,
@@ -191,7 +191,7 @@ impl Sink {
             store,
             executor,
             state: Receiving::Nothing,
-            tenants: TenantReceiver::default(),
+            named_databases: NamedReceiver::default(),
             local_pages: Lock::default(),
         }
     }
@@ -295,9 +295,9 @@ impl Sink {
             Chunk::Table(part) => self.table(part),
             Chunk::Pages(body) => self.take_pages(body),
             Chunk::Compressed(body) => self.take_pages(&chunk::decompress(body).map_err(damaged)?),
-            Chunk::Tenant(body) => {
+            Chunk::NamedDatabase(body) => {
                 let snapshot = active_installer(&mut self.state)?;
-                (self.tenants).begin(body, (&self.store, &*self.executor), snapshot)
+                (self.named_databases).begin(body, (&self.store, &*self.executor), snapshot)
             }
             Chunk::Runs(body) => {
                 let page_size = self.store.page_size();
@@ -310,7 +310,7 @@ impl Sink {
 
     fn take_pages(&mut self, body: &[u8]) -> Result<(), ReplicaError> {
         let own = active_installer(&mut self.state)?;
-        let installer = self.tenants.current.as_mut().unwrap_or(own);
+        let installer = self.named_databases.current.as_mut().unwrap_or(own);
         for page in chunk::parse_pages(body, self.store.page_size()).map_err(damaged)? {
             let (number, image) = page.map_err(damaged)?;
             installer.write(number, image)?;
@@ -335,8 +335,8 @@ impl Sink {
     }
 
     fn take_run(&mut self, run: Run, images: &[u8]) -> Result<(), ReplicaError> {
-        let (installer, mut local_pages) = match &mut self.tenants.current {
-            Some(tenant) => (tenant, self.tenants.local_pages.get_mut().as_mut()),
+        let (installer, mut local_pages) = match &mut self.named_databases.current {
+            Some(named) => (named, self.named_databases.local_pages.get_mut().as_mut()),
             None => (
                 active_installer(&mut self.state)?,
                 self.local_pages.get_mut().as_mut(),
@@ -416,7 +416,7 @@ impl SnapshotSink for Sink {
         if let Some(local_pages) = self.local_pages.get_mut() {
             local_pages.restart();
         }
-        self.tenants.resume()?;
+        self.named_databases.resume()?;
         match &mut self.state {
             Receiving::Pages(installer) => Ok(installer.verify().map_err(ReplicaError::from)?),
             // Nothing has been written to disk yet.
@@ -427,14 +427,14 @@ impl SnapshotSink for Sink {
 
     fn offer(&mut self) -> Option<Bytes> {
         let next = self.next_page()?;
-        if self.tenants.has_begun() {
-            return self.tenants.offer_current(&self.store);
+        if self.named_databases.has_begun() {
+            return self.named_databases.offer_current(&self.store);
         }
         if self.local_pages.get_mut().is_none() {
             *self.local_pages.get_mut() = Some(self.open_local_pages(None));
         }
         let pages = self.local_pages.get_mut().as_mut()?.offer(next)?;
-        Some(self.tenants.offer(&self.store, pages))
+        Some(self.named_databases.offer(&self.store, pages))
     }
 
     fn inherit(&mut self, abandoned: Self) {
@@ -447,7 +447,7 @@ impl SnapshotSink for Sink {
         *self.local_pages.get_mut() = None;
         match std::mem::replace(&mut self.state, Receiving::Nothing) {
             Receiving::Pages(mut installer) => {
-                self.tenants.complete(&mut installer)?;
+                self.named_databases.complete(&mut installer)?;
                 installer.complete().map_err(ReplicaError::from)?;
                 self.state = Receiving::Complete(installer);
                 Ok(())

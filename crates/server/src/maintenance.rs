@@ -74,7 +74,7 @@ async fn repeat(node: &Node, job: Job, interval: Option<Duration>) {
             Ok(database) => job.run_on(&*database).await,
             Err(error) => Err(error.to_string()),
         };
-        let outcome = match default.and(run_on_further(node, job, &mut visited).await) {
+        let outcome = match default.and(run_on_named(node, job, &mut visited).await) {
             Ok(()) => {
                 tracing::debug!("automatic {statement} completed");
                 TaskOutcome::Succeeded
@@ -90,7 +90,7 @@ async fn repeat(node: &Node, job: Job, interval: Option<Duration>) {
 
 /// Runs `job` on each named database that has changed since its last run, so that an idle one
 /// causes no writes or uploads. Continues after a failure, and returns the first one.
-async fn run_on_further(node: &Node, job: Job, visited: &mut Visited) -> Result<(), String> {
+async fn run_on_named(node: &Node, job: Job, visited: &mut Visited) -> Result<(), String> {
     let admin = node.admin();
     let Some(catalog) = admin.catalog().filter(|it| it.is_enabled_here()) else {
         return Ok(());

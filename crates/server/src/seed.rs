@@ -247,9 +247,9 @@ impl Source for SeedSource<'_> {
         Ok(Some(Box::new(FileChunks(Some(opened.await??)))))
     }
 
-    fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
+    fn named_databases(&self) -> Option<(&dyn Store, &Manifest)> {
         match self.fetched.as_ref()? {
-            Fetched::Backup(_, backup) => backup.further_databases(),
+            Fetched::Backup(_, backup) => backup.named_databases(),
             _ => None,
         }
     }

@@ -30,7 +30,7 @@ pub(crate) async fn restore_default(
         }
         backup => backup?,
     };
-    let has_named = backup.further_databases().is_some();
+    let has_named = backup.named_databases().is_some();
     let cause = match plan {
         Ok(plan) => {
             let (source, files) = (store.name(), plan.files.len());
@@ -71,7 +71,7 @@ fn with_position(restored: Restored, backup: RestoredBackup) -> (Restored, Resto
 /// Returns the quoted names of the default database and of the named ones that lack files.
 async fn incomplete_names(backup: &RestoredBackup) -> Result<Vec<String>, BackupError> {
     let mut names = vec![format!("{DEFAULT_DATABASE:?}")];
-    if let Some((root, manifest)) = backup.further_databases() {
+    if let Some((root, manifest)) = backup.named_databases() {
         let stored = manifest
             .live()
             .filter_map(|row| Some((row.id, row.upload?.txid)));

@@ -99,7 +99,7 @@ impl RestoredBackup {
         })
     }
 
-    pub(crate) fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
+    pub(crate) fn named_databases(&self) -> Option<(&dyn Store, &Manifest)> {
         Some((&*self.store, self.manifest.as_ref()?))
     }
 

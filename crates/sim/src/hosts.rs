@@ -80,7 +80,7 @@ impl Process {
     }
 }
 
-struct Host {
+struct SimulatedHost {
     machine: Machine,
     /// Changes when the kernel has booted.
     kernel: watch::Receiver<Option<Handle>>,
@@ -89,7 +89,7 @@ struct Host {
 
 /// It dereferences to the network between the kernels.
 pub(crate) struct Hosts {
-    hosts: BTreeMap<u64, Host>,
+    hosts: BTreeMap<u64, SimulatedHost>,
     sim: Sim<'static>,
     world: World,
     random: Random,
@@ -119,7 +119,7 @@ impl Hosts {
             let (machine, process) = (machine.clone(), None);
             (
                 machine.number,
-                Host {
+                SimulatedHost {
                     machine,
                     kernel,
                     process,

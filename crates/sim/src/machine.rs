@@ -68,7 +68,7 @@ struct State {
     disk_failed: bool,
     /// The generation of the database in which a bit was flipped.
     corrupt_generation: Option<u64>,
-    corrupt_tenants: BTreeSet<String>,
+    corrupt_named_files: BTreeSet<String>,
     /// The number of the last boot in which the node reported that it was quarantined.
     quarantined_in_boot: u64,
     /// The milestones that have been reached, each with its database.
@@ -166,7 +166,7 @@ impl Machine {
                 is_disk_in_use: false,
                 disk_failed: false,
                 corrupt_generation: None,
-                corrupt_tenants: BTreeSet::new(),
+                corrupt_named_files: BTreeSet::new(),
                 quarantined_in_boot: 0,
                 reached: BTreeSet::new(),
             })),
@@ -450,20 +450,20 @@ impl Machine {
     }
 
     /// Like [`rot_below`](Self::rot_below), for the files of the named databases.
-    pub(crate) fn rot_tenant(&self, random: &Random) -> Option<String> {
+    pub(crate) fn rot_named_file(&self, random: &Random) -> Option<String> {
         let path = self.rot_below("db/tenants/", random)?;
         let mut state = self.state();
         state.disk_failed = true;
-        state.corrupt_tenants.insert(path.clone());
+        state.corrupt_named_files.insert(path.clone());
         Some(path)
     }
 
     /// Returns whether the disk still has a named database's file that has rotted.
-    pub(crate) fn has_corrupt_tenant(&self) -> bool {
+    pub(crate) fn has_corrupt_named_file(&self) -> bool {
         let paths = self.disk().list_all();
         paths
             .iter()
-            .any(|path| self.state().corrupt_tenants.contains(path))
+            .any(|path| self.state().corrupt_named_files.contains(path))
     }
 
     /// Silently flips a bit in a file of `directory`, and returns that file's path.

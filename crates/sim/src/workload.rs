@@ -73,7 +73,7 @@ pub(crate) fn spawn(
                 world,
                 ..default.clone()
             }
-            .run_further(mounts),
+            .run_named(mounts),
         );
     }
 }
@@ -138,7 +138,7 @@ impl Workload {
         Ok((database.clone(), database.change_feed().await?))
     }
 
-    async fn run_further(mut self, mounts: Option<NamedMounts>) {
+    async fn run_named(mut self, mounts: Option<NamedMounts>) {
         let (database, feed) = loop {
             match self.open().await {
                 Ok(opened) => break opened,

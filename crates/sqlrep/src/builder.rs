@@ -2,9 +2,9 @@
 
 use crate::Pending;
 use crate::error::{Error, Result};
-use crate::host::Host;
 use crate::net::Sockets;
 use crate::node::Node;
+use crate::node_thread::NodeThread;
 use crate::types::{ToSql, ValueRef, convert};
 use sqlrep_access::{Identity, Trust};
 use sqlrep_core::NodeId;
@@ -168,7 +168,7 @@ impl Builder {
         Box::pin(Node::spawn(move |host| self.run(host)))
     }
 
-    fn run(mut self, host: &mut Host) -> Result<()> {
+    fn run(mut self, host: &mut NodeThread) -> Result<()> {
         let id = self.id.as_deref().map(NodeId::named);
         self.options.node_id = id.transpose().map_err(Error::node)?;
         if self.secret.is_some() && self.tls.is_some() {

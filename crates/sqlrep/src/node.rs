@@ -4,8 +4,8 @@ use crate::Pending;
 use crate::backend::{Lifecycle, wait_for_end};
 use crate::database::{DEFAULT_TIMEOUT, Database};
 use crate::error::{Error, Result};
-use crate::host::{Endpoints, Host};
 use crate::named::Named;
+use crate::node_thread::{Endpoints, NodeThread};
 use sqlrep_core::NodeId;
 use sqlrep_service::Role;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
@@ -31,12 +31,12 @@ pub struct Node {
 impl Node {
     /// Calls `run` on a new thread, and waits until it has started a node.
     pub(crate) async fn spawn(
-        run: impl FnOnce(&mut Host) -> Result<()> + Send + 'static,
+        run: impl FnOnce(&mut NodeThread) -> Result<()> + Send + 'static,
     ) -> Result<Self> {
         let (publish, lifecycle) = watch::channel(Err(Error::Stopped));
         let (started, endpoints) = oneshot::channel();
         let (stopped, stop) = oneshot::channel();
-        let mut host = Host {
+        let mut host = NodeThread {
             lifecycle: publish,
             started: Some(started),
             stop: stopped,

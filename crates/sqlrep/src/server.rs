@@ -1,8 +1,8 @@
 //! A node that also serves clients.
 
 use crate::error::{Error, Result};
-use crate::host::{Endpoints, Host};
 use crate::node::Node;
+use crate::node_thread::{Endpoints, NodeThread};
 use sqlrep_access::{Acceptor, Identity, Tls, Users};
 use sqlrep_env::Env;
 use sqlrep_server::{Dqlite, NodeOptions, Protocol, ServerError, ServerOptions};
@@ -35,7 +35,7 @@ impl Node {
 }
 
 /// Runs a server, and blocks until it has stopped.
-pub(crate) fn run(host: &mut Host, node: NodeOptions, clients: ClientOptions) -> Result<()> {
+pub(crate) fn run(host: &mut NodeThread, node: NodeOptions, clients: ClientOptions) -> Result<()> {
     let mut options = ServerOptions::new(&node.directory);
     options.peers_are_authenticated = node.tls.is_some();
     options.node = node;

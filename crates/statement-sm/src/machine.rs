@@ -67,14 +67,14 @@ impl StatementMachine {
         }))
     }
 
-    /// Opens the state machine of a tenant, with this one's settings and entry filter. `rules` are
-    /// those that every member of a cluster with tenants supports.
+    /// Opens the state machine of a named database, with this one's settings and entry filter.
+    /// `rules` are those that every member of a cluster with named databases supports.
     ///
     /// # Errors
     ///
     /// Fails on metadata from an incompatible release.
     #[doc(hidden)]
-    pub fn for_tenant(
+    pub fn for_named(
         self: &Arc<Self>,
         replica: Arc<Replica>,
         rules: Rules,

@@ -47,13 +47,13 @@ impl PageMachine {
         Self::unchecked(replica, settings, part_image_bytes_max)
     }
 
-    /// Opens the state machine of a tenant, with this one's settings.
+    /// Opens the state machine of a named database, with this one's settings.
     ///
     /// # Errors
     ///
     /// Fails if this release cannot decode the metadata.
     #[doc(hidden)]
-    pub fn for_tenant(&self, replica: Arc<Replica>) -> Result<Arc<Self>, PageModeError> {
+    pub fn for_named(&self, replica: Arc<Replica>) -> Result<Arc<Self>, PageModeError> {
         let own = self.lead().clone();
         Self::unchecked(replica, own.settings, own.part_image_bytes_max)
     }

@@ -328,7 +328,7 @@ fn migration_from_rqlite_runs_from_start_to_end() {
     terminal.run_page("docs/migrating/rqlite.md");
 }
 
-/// `cargo xtask replicas` sets `LITESTREAM_BIN`. Without it, sqlrep runs under Litestream's name.
+/// `cargo xtask backups` sets `LITESTREAM_BIN`. Without it, sqlrep runs under Litestream's name.
 #[test]
 fn litestream_guide_runs_from_start_to_end() {
     let litestream = std::env::var_os("LITESTREAM_BIN").unwrap_or_else(|| binary().into());

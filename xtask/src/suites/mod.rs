@@ -112,8 +112,8 @@ const LITESTREAM: &[Paths] = &[
     BACKUP,
     &[
         "crates/cli/src/commands/backups/",
-        "tests/replicas/",
-        "xtask/src/replicas",
+        "tests/backups/",
+        "xtask/src/backups",
     ],
 ];
 const HTTP: Paths = &["crates/access/src/", "crates/http-api/src/"];
@@ -196,7 +196,7 @@ const SUITES: &[Suite] = &[
             "xtask/src/docs/copy.js",
         ]])
         .in_ci(2),
-    Suite::new("litestream", "cargo xtask replicas --local")
+    Suite::new("litestream", "cargo xtask backups --local")
         .watches(LITESTREAM)
         .in_ci(2),
     Suite::new(
@@ -238,7 +238,7 @@ const SUITES: &[Suite] = &[
         .in_ci(8),
     Suite::new("embedding", "cargo xtask embedding")
         .watches(&[MANIFESTS, &["crates/host/", "xtask/src/install"]]),
-    Suite::new("replicas", "cargo xtask replicas").watches(LITESTREAM),
+    Suite::new("backups", "cargo xtask backups").watches(LITESTREAM),
     Suite::new("django", "cargo xtask apps --django-suite").watches(&[MOUNTS]),
     Suite::new("packages", "cargo xtask apps --packages")
         .requires(

@@ -236,18 +236,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_tenant_manages_no_users_and_loses_its_cached_access() {
+    async fn a_user_of_one_database_manages_no_users_and_loses_its_cached_access() {
         let ((users, source), cache) = (users(), AuthCache::default());
-        let tenant = add(
+        let limited = add(
             &users,
             &source,
             "t",
             json!({"perms": ["all"], "database": "a"}),
         )
         .await;
-        assert!(!users.allow_user_management(Some(&tenant)).await);
-        assert_eq!(users.database_of(|| Some(tenant.clone())).unwrap(), "a");
-        let header = tenant.header();
+        assert!(!users.allow_user_management(Some(&limited)).await);
+        assert_eq!(users.database_of(|| Some(limited.clone())).unwrap(), "a");
+        let header = limited.header();
         let reads = |name| cache.allows_in(&users, header.as_bytes(), &[Permission::Query], name);
         assert!(!reads("b").await && reads("a").await);
         source.0.lock().clear();

@@ -1,4 +1,4 @@
-//! `sqlrep bench databases`: the cost of further databases, on three nodes in this process.
+//! `sqlrep bench databases`: the cost of named databases, on three nodes in this process.
 //!
 //! The idle databases are created first, so all rates are measured next to them. A round alternates
 //! between the same work on the default database and on one database per client.
@@ -305,7 +305,7 @@ fn round_rows(rounds: &Rounds<Round>) -> [Row; 7] {
     ]
 }
 
-/// Runs the benchmark with `count` further databases, or with as many as it has clients.
+/// Runs the benchmark with `count` named databases, or with as many as it has clients.
 ///
 /// # Errors
 ///

@@ -34,16 +34,16 @@ mod kills;
 #[cfg(unix)]
 mod library;
 pub(crate) mod load;
+mod neighbors;
 pub(crate) mod nodes;
 mod reads;
 mod restart;
 pub(crate) mod rolling;
 mod secured;
-mod tenants;
 mod writes;
 
 #[doc(hidden)]
-pub use tenants::tenants;
+pub use neighbors::neighbors;
 
 pub use changes::changes;
 #[cfg(unix)]

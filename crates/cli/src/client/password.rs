@@ -2,7 +2,7 @@
 //! of the host can read command lines.
 
 use std::io;
-use std::io::{IsTerminal};
+use std::io::IsTerminal;
 
 /// Prompts for a password on a terminal, or otherwise reads one line from standard input.
 pub(crate) fn read_password(prompt: &str) -> io::Result<String> {

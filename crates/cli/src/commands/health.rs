@@ -5,6 +5,7 @@ use crate::client::blocking_http::{Connections, TimeLimit};
 use crate::exit::Exit;
 use crate::flags::singleton::SOCKET_VARIABLE;
 use crate::flags::units::Period;
+use crate::output::health_report::Report;
 use crate::output::terminal;
 use clap::Args;
 use hyper::header::{HeaderName, HeaderValue};
@@ -14,13 +15,12 @@ use sqlrep_launcher::Process;
 use std::error::Error;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
-use std::net::{TcpStream, ToSocketAddrs, SocketAddr};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-use crate::output::health_report::{Report};
 
 const REPORT_BYTES_MAX: u64 = 4096;
 

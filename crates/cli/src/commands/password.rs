@@ -4,7 +4,7 @@ use crate::client::password::read_password;
 use crate::exit::Exit;
 use crate::output::terminal;
 use sqlrep_env::Env;
-use std::{io};
+use std::io;
 
 /// Runs `sqlrep password`, which prints the hash to put in the users file.
 pub(crate) fn run() -> Exit {

@@ -10,8 +10,8 @@ use crate::codec::{self, CodecError};
 use crate::state::in_flight::CommandOutcome;
 use crate::state::keys::{KeyOutcome, Plan};
 use crate::state::lookahead::{Early, Failure, Turn};
+use crate::state::named::{Unsettled, end_at};
 use crate::state::replay::{Progress, Replay, Summary};
-use crate::state::tenants::{Unsettled, end_at};
 use crate::state::{
     Catalog, Content, Done, Envelope, Item, Keys, LoadEnd, LoadStep, LocalState, Members, Metadata,
     Origin, Staged, Start, TrustEvent,
@@ -100,7 +100,7 @@ struct Prepared<M: StateMachine> {
     keys: Option<Keys>,
     catalog: Option<Catalog>,
     /// The named database that has prepared the entry.
-    tenant: Option<(DatabaseId, Arc<M>)>,
+    named: Option<(DatabaseId, Arc<M>)>,
     result: Option<CommandResult<M::Reply>>,
     load: Option<LoadStep>,
 }
@@ -111,7 +111,7 @@ impl<M: StateMachine> Default for Prepared<M> {
             metadata: None,
             keys: None,
             catalog: None,
-            tenant: None,
+            named: None,
             result: None,
             load: None,
         }
@@ -202,7 +202,7 @@ impl<M: StateMachine> Applier<M> {
             metadata,
             keys,
             catalog,
-            tenant,
+            named,
             result,
             load,
         } = self.prepare(entry)?;
@@ -216,11 +216,11 @@ impl<M: StateMachine> Applier<M> {
         }
         let is_ahead = (self.state.lookahead).is_ahead(DatabaseId::DEFAULT, entry.id.index);
         let default = (!is_ahead).then_some(&self.state.machine);
-        let machine = tenant.as_ref().map(|(_, it)| it).or(default).cloned();
+        let machine = named.as_ref().map(|(_, it)| it).or(default).cloned();
         if let Some(what) = machine.as_ref().and_then(|it| it.unforeseen()) {
             self.state.withhold(entry.id, &what);
         }
-        if let Some((database, machine)) = &tenant {
+        if let Some((database, machine)) = &named {
             machine.finish(end_at(entry.id)).map_err(Halt::Failed)?;
             self.unsettled.record(*database, machine);
         }
@@ -374,7 +374,7 @@ impl<M: StateMachine> Applier<M> {
                         } else if let Some(machine) = self.machine_of(database)? {
                             if database != DatabaseId::DEFAULT {
                                 self.unsettled.keep(database, &machine);
-                                prepared.tenant = Some((database, machine.clone()));
+                                prepared.named = Some((database, machine.clone()));
                             }
                             (prepared.keys, settled) =
                                 self.apply_requests(&machine, entry.id, origin, &items, &body)?;
@@ -400,18 +400,18 @@ impl<M: StateMachine> Applier<M> {
 
     /// Returns the result of an entry that the lookahead has executed, if it has.
     fn take_early(&mut self, database: DatabaseId, id: EntryId) -> Result<Option<Early<M>>, Halt> {
-        let is_further = database != DatabaseId::DEFAULT;
+        let is_named = database != DatabaseId::DEFAULT;
         match self.state.lookahead.turn(database, id.index) {
             Turn::ApplyWorker => Ok(None),
             Turn::Running => Err(Halt::Running),
             Turn::Done(Ok(mut early)) => {
-                if is_further {
+                if is_named {
                     self.unsettled.set(database, early.unsettled.take());
                 }
                 Ok(Some(early))
             }
             Turn::Done(Err(Failure { error, machine })) => {
-                if let Some(machine) = machine.filter(|_| is_further) {
+                if let Some(machine) = machine.filter(|_| is_named) {
                     self.unsettled.keep(database, &machine);
                 }
                 Err(error.into())

@@ -3,7 +3,7 @@
 use crate::state::in_flight::CommandOutcome;
 use crate::state::keys::Forecast;
 use crate::state::lookahead::{Early, Failure, Job, THREADS};
-use crate::state::tenants::end_at;
+use crate::state::named::end_at;
 use crate::state::{Done, LocalState, Trust};
 use crate::worker::await_callback;
 use crate::{

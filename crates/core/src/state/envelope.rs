@@ -78,7 +78,7 @@ pub(crate) enum Content {
         new: DatabaseId,
         key: Key,
     },
-    /// Leaves every database in a state that can be checkpointed (see `tenants`). No body.
+    /// Leaves every database in a state that can be checkpointed (see `named`). No body.
     Cut,
     /// Evicts old idempotency keys from a table that is nearly full. No body.
     ExpireKeys(Expiry),

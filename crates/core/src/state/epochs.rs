@@ -33,7 +33,7 @@ struct ActiveEpoch<E> {
 }
 
 #[derive(Default)]
-struct Gate {
+struct EpochSlot {
     live: Option<Live>,
     /// Whether the machine is outdated, so that no epoch may begin again.
     is_closed: bool,
@@ -83,7 +83,7 @@ pub(crate) struct Epochs<M: StateMachine> {
     machine: Arc<M>,
     admission: Arc<Mutex<Admission>>,
     writer: SharedWorker<Writer<M>>,
-    gate: Arc<Mutex<Gate>>,
+    gate: Arc<Mutex<EpochSlot>>,
     /// The live epoch, for tasks that wait for it to end.
     alive: watch::Sender<Option<EpochId>>,
 }
@@ -281,7 +281,7 @@ impl<M: StateMachine> Epochs<M> {
 }
 
 /// Registers the epoch as live. Returns `false` if it is not allowed to begin.
-fn open(gate: &Mutex<Gate>, id: EpochId, admit: impl FnOnce() -> bool) -> bool {
+fn open(gate: &Mutex<EpochSlot>, id: EpochId, admit: impl FnOnce() -> bool) -> bool {
     let mut gate = lock(gate);
     let free = gate.live.is_none() && !gate.is_closed && admit();
     if free {
@@ -296,7 +296,7 @@ fn open(gate: &Mutex<Gate>, id: EpochId, admit: impl FnOnce() -> bool) -> bool {
 
 /// Stores the epoch's interrupt handle, or uses it immediately if the epoch was ended while `lead`
 /// was running.
-fn store_interrupt(gate: &Mutex<Gate>, interrupt: Box<dyn Interrupt>) {
+fn store_interrupt(gate: &Mutex<EpochSlot>, interrupt: Box<dyn Interrupt>) {
     let late = {
         let mut gate = lock(gate);
         let live = gate
@@ -325,7 +325,7 @@ enum Marked {
     Now(Option<Box<dyn Interrupt>>),
 }
 
-fn mark(gate: &Mutex<Gate>, wanted: &impl Fn(EpochId) -> bool) -> Marked {
+fn mark(gate: &Mutex<EpochSlot>, wanted: &impl Fn(EpochId) -> bool) -> Marked {
     let mut gate = lock(gate);
     match gate.live.as_mut().filter(|live| wanted(live.id)) {
         None => Marked::Nothing,

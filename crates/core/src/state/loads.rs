@@ -20,7 +20,7 @@
 
 use crate::codec;
 use crate::state::applier::Replaced;
-use crate::state::tenants::end_at;
+use crate::state::named::end_at;
 use crate::state::{Applier, ApplyWorker, Envelope, LocalState};
 use crate::worker::await_callback;
 use crate::{

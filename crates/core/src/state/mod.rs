@@ -9,7 +9,7 @@
 //! | `replace` | replacing the state in a repair, without involving Raft |
 //! | `loads` | replacing the state through the log |
 //! | `envelope`, `members`, `keys` | replicated metadata: cluster, membership, idempotency keys |
-//! | `catalog`, `tenants` | the named databases, and applying their entries |
+//! | `catalog`, `named` | the named databases, and applying their entries |
 //! | `users` | the replicated users, which are part of the catalog |
 //! | `lookahead`, `early` | executing other databases' entries during a long one |
 //! | `writing` | the leader's state of each database that it is writing |
@@ -40,11 +40,11 @@ mod local;
 mod log_size;
 mod lookahead;
 mod members;
+mod named;
 mod replace;
 mod replay;
 mod retention;
 mod syncs;
-mod tenants;
 mod ticker;
 mod trust;
 mod users;
@@ -67,10 +67,10 @@ pub(crate) use log_size::LogSize;
 pub(crate) use lookahead::Lookahead;
 pub(crate) use members::Members;
 pub use members::{Cluster, ClusterMember};
+pub(crate) use named::CutNeed;
 pub(crate) use replace::Replacer;
 pub(crate) use retention::{Hold, Retention};
 pub(crate) use syncs::{SYNC_CHECK_INTERVAL, Syncs};
-pub(crate) use tenants::CutNeed;
 pub(crate) use ticker::Ticker;
 pub(crate) use trust::{Fault, Trust, TrustEvent};
 pub use users::UserRecords;

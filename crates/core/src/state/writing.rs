@@ -33,7 +33,7 @@ pub(crate) struct WriteState<M: StateMachine> {
 /// The [`WriteState`] of the default database and of the named databases that have one.
 pub(crate) struct Writing<M: StateMachine> {
     pub default: Arc<WriteState<M>>,
-    further: Mutex<BTreeMap<DatabaseId, Arc<WriteState<M>>>>,
+    named: Mutex<BTreeMap<DatabaseId, Arc<WriteState<M>>>>,
     admission: Arc<Mutex<Admission>>,
     executor: Arc<dyn Executor>,
     /// The threads of the named databases, which are started for the first of them.
@@ -60,7 +60,7 @@ impl<M: StateMachine> Writing<M> {
         };
         Self {
             default: Arc::new(default),
-            further: Mutex::default(),
+            named: Mutex::default(),
             admission,
             executor: env.executor.clone(),
             pool: OnceLock::new(),
@@ -96,7 +96,7 @@ impl<M: StateMachine> Writing<M> {
         machine: Arc<M>,
         installs: u64,
     ) -> Option<Arc<WriteState<M>>> {
-        let mut further = lock(&self.further);
+        let mut named = lock(&self.named);
         if installs != self.installs() {
             return None;
         }
@@ -111,7 +111,7 @@ impl<M: StateMachine> Writing<M> {
             epochs: Epochs::start(executor, (id, machine), self.admission.clone()),
             in_flight: InFlight::new(self.origin),
         });
-        let former = further.insert(id, state.clone());
+        let former = named.insert(id, state.clone());
         assert!(former.is_none(), "database {id} has two writers");
         Some(state)
     }
@@ -119,20 +119,20 @@ impl<M: StateMachine> Writing<M> {
     /// Unregisters a named database that has no epoch.
     pub(crate) fn close(&self, state: &Arc<WriteState<M>>) {
         state.epochs.forbid();
-        let mut further = lock(&self.further);
-        if further
+        let mut named = lock(&self.named);
+        if named
             .get(&state.id)
             .is_some_and(|it| Arc::ptr_eq(it, state))
         {
-            further.remove(&state.id);
+            named.remove(&state.id);
         }
     }
 
     /// Unregisters all named databases, because a snapshot has replaced them. Epochs are blocked.
     pub(super) fn close_outdated(&self) {
-        let mut further = lock(&self.further);
+        let mut named = lock(&self.named);
         self.installs.fetch_add(1, Ordering::SeqCst);
-        for state in std::mem::take(&mut *further).into_values() {
+        for state in std::mem::take(&mut *named).into_values() {
             state.epochs.forbid();
         }
     }
@@ -140,15 +140,15 @@ impl<M: StateMachine> Writing<M> {
     pub(crate) fn get(&self, id: DatabaseId) -> Option<Arc<WriteState<M>>> {
         match id {
             DatabaseId::DEFAULT => Some(self.default.clone()),
-            _ => lock(&self.further).get(&id).cloned(),
+            _ => lock(&self.named).get(&id).cloned(),
         }
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<WriteState<M>>> {
-        let further = lock(&self.further);
+        let named = lock(&self.named);
         [&self.default]
             .into_iter()
-            .chain(further.values())
+            .chain(named.values())
             .cloned()
             .collect()
     }

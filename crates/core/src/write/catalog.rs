@@ -1,5 +1,5 @@
 //! The leader's side of the entries that concern the catalog or all databases: changes of the
-//! catalog, and cuts. `state::tenants` applies them.
+//! catalog, and cuts. `state::named` applies them.
 //!
 //! Invariant: a database's queue is paused, and none of its entries is in flight, from before a
 //! change of its binding is proposed until the outcome is known. The binding that a request has

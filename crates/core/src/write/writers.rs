@@ -65,7 +65,7 @@ struct PauseScope {
 }
 
 struct State<M: StateMachine> {
-    further: BTreeMap<DatabaseId, Arc<Writer<M>>>,
+    named: BTreeMap<DatabaseId, Arc<Writer<M>>>,
     pauses: Vec<PauseScope>,
     is_closed: bool,
 }
@@ -100,7 +100,7 @@ impl<M: StateMachine> Writers<M> {
         let writers = Arc::new(Self {
             default: Arc::new(default),
             state: Mutex::new(State {
-                further: BTreeMap::new(),
+                named: BTreeMap::new(),
                 pauses: Vec::new(),
                 is_closed: false,
             }),
@@ -149,7 +149,7 @@ impl<M: StateMachine> Writers<M> {
         match state.usable(id) {
             Some(writer) => return Ok(writer),
             None if state.is_closed => return Err(WriteError::Stopped),
-            None if state.further.len() >= WRITERS_MAX => return Err(WriteError::Overloaded),
+            None if state.named.len() >= WRITERS_MAX => return Err(WriteError::Overloaded),
             None => {}
         }
         let writer = Arc::new(Writer {
@@ -159,7 +159,7 @@ impl<M: StateMachine> Writers<M> {
         writer.queue.copy_reclaims(&self.default.queue);
         let pauses = state.pauses.iter().filter(|it| writer.is_among(it.only));
         pauses.for_each(|it| writer.queue.begin_pause(it.kind));
-        if let Some(outdated) = state.further.insert(id, writer.clone()) {
+        if let Some(outdated) = state.named.insert(id, writer.clone()) {
             outdated.queue.close(&WriteError::Unbound);
         }
         self.tasks.spawn(Proposer::new(self, &writer).run());
@@ -169,7 +169,7 @@ impl<M: StateMachine> Writers<M> {
     /// Returns the time after which an idle writer of a named database is removed.
     pub(super) fn idle_max(&self) -> Duration {
         let executor = &self.raft.state().env.executor;
-        match executor.exceeds(Capacity::IdleWriters, self.state().further.len()) {
+        match executor.exceeds(Capacity::IdleWriters, self.state().named.len()) {
             true => CROWDED_IDLE_MAX,
             false => IDLE_MAX,
         }
@@ -180,7 +180,7 @@ impl<M: StateMachine> Writers<M> {
     pub(super) async fn retire(&self, database: &Arc<WriteState<M>>) -> bool {
         let is_own = |writer: &&Arc<Writer<M>>| Arc::ptr_eq(&writer.database, database);
         let is_unused = |state: &State<M>| {
-            let own = state.further.get(&database.id).filter(is_own);
+            let own = state.named.get(&database.id).filter(is_own);
             own.is_none_or(|own| Arc::strong_count(own) == 1 && own.queue.len() == 0)
                 && *database.in_flight.count().borrow() == 0
         };
@@ -192,8 +192,8 @@ impl<M: StateMachine> Writers<M> {
         if !is_unused(&state) {
             return false;
         }
-        if state.further.get(&database.id).filter(is_own).is_some() {
-            state.further.remove(&database.id);
+        if state.named.get(&database.id).filter(is_own).is_some() {
+            state.named.remove(&database.id);
         }
         self.raft.state().writing.close(database);
         true
@@ -209,7 +209,7 @@ impl<M: StateMachine> Writers<M> {
     }
 
     fn with<'a>(&'a self, state: &'a State<M>) -> impl Iterator<Item = &'a Arc<Writer<M>>> {
-        [&self.default].into_iter().chain(state.further.values())
+        [&self.default].into_iter().chain(state.named.values())
     }
 
     /// Pauses the queues of all databases until the returned guard is dropped.
@@ -263,7 +263,7 @@ impl<M: StateMachine> Writers<M> {
 impl<M: StateMachine> State<M> {
     /// Returns the writer of a named database, unless a snapshot has replaced its machine.
     fn usable(&self, id: DatabaseId) -> Option<Arc<Writer<M>>> {
-        let writer = self.further.get(&id)?;
+        let writer = self.named.get(&id)?;
         (!writer.database.epochs.is_forbidden()).then(|| writer.clone())
     }
 }

@@ -309,7 +309,7 @@ async fn comparison_triggers_the_repair_of_a_diverged_member() {
 
 /// Can reject links on the append lane, and can stall the first snapshot link after its header.
 #[derive(Clone)]
-struct Gate {
+struct LinkFilter {
     appends_refused: Arc<AtomicBool>,
     held: watch::Sender<bool>,
     first: Arc<AtomicBool>,
@@ -317,7 +317,7 @@ struct Gate {
 
 struct Gated {
     transport: ChannelTransport,
-    gate: Gate,
+    gate: LinkFilter,
 }
 
 struct HeldSender {
@@ -368,9 +368,9 @@ impl Transport for Gated {
 
 /// Returns a cluster with a quarantined member that lacks "b" and receives no entries, but is being
 /// repaired.
-async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, Gate, NodeId) {
+async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, LinkFilter, NodeId) {
     let mut cluster = Cluster::unformed(0, Style::Statement, settings, 1).await;
-    let gate = Gate {
+    let gate = LinkFilter {
         appends_refused: Arc::default(),
         held: watch::channel(held).0,
         first: Arc::new(AtomicBool::new(true)),

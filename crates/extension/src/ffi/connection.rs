@@ -9,8 +9,8 @@ use std::ptr;
 use super::api::Api;
 use super::types::{self, Db, File, IoMethods, Pointer, Text};
 use super::{file, transaction_end};
+use crate::application::{ApplicationConnection, CommitOrder};
 use crate::checkpoint::is_checkpoint_of_all;
-use crate::host::{CommitOrder, Host};
 use sqlrep_file_format::header;
 use sqlrep_lexer::quote;
 
@@ -168,7 +168,7 @@ impl Connection {
     }
 }
 
-impl Host for Connection {
+impl ApplicationConnection for Connection {
     fn has_read(&self) -> bool {
         // SAFETY: The connection is open. A null schema selects all of its files.
         let state = |db| unsafe { (self.api.txn_state)(db, self.schema(db)) };

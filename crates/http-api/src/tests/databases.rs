@@ -144,7 +144,7 @@ async fn no_route_accepts_the_credentials_of_another_database() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_further_database_never_falls_back_to_the_default_one() {
+async fn a_named_database_never_falls_back_to_the_default_one() {
     let issuer = Issuer::new();
     let (options, access) = server(&issuer);
     let api = TestApi::with_access(Mock::new(), options, &access);

@@ -176,7 +176,7 @@ impl BackupManager {
     /// Returns the checksum of the newest applied state of all live databases.
     pub(super) fn checksum(&self) -> u64 {
         let catalog = self.member.catalog().borrow().clone();
-        self.tracker.newest().checksum() ^ self.tenants.digest(&catalog)
+        self.tracker.newest().checksum() ^ self.named_tracker.digest(&catalog)
     }
 
     pub(super) fn restore_file(&self, cluster: ClusterId) -> RestoreFile {

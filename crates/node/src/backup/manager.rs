@@ -1,7 +1,7 @@
 //! The state of the backup thread.
 
+use super::named_tracker::NamedTracker;
 use super::status::BackupState;
-use super::tenant_tracker::TenantTracker;
 use super::tracker::Tracker;
 use crate::ContinuousBackup;
 use crate::machine::Member;
@@ -20,7 +20,7 @@ pub(crate) struct BackupManager {
     /// Owners whose backup the operator allows this cluster to replace.
     pub(crate) takeover: Vec<Owner>,
     pub(crate) tracker: Arc<Tracker>,
-    pub(crate) tenants: Arc<TenantTracker>,
+    pub(crate) named_tracker: Arc<NamedTracker>,
     pub(crate) settings: SharedSettings,
     pub(crate) shared: Arc<BackupState>,
     /// The node's background tasks, which include the maintenance of the backup.

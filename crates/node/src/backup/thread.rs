@@ -187,7 +187,7 @@ impl BackupManager {
                 let has_progressed = status.index >= Some(LogIndex(next));
                 if let Some(index) = status.index {
                     self.tracker.remember_index(index.0);
-                    self.tenants.forget_up_to(index.0);
+                    self.named_tracker.forget_up_to(index.0);
                 }
                 let stored_ms = status.stored_unix_ms;
                 self.shared.change(|own| *own = status);

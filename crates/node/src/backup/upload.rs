@@ -4,7 +4,7 @@
 use super::authority::{Authority, check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
 use super::configuration::ConfigurationUploads;
-use super::databases::Further;
+use super::databases::NamedUploads;
 use super::history::History;
 use super::manager::BackupManager;
 use super::rotation::Rotation;
@@ -62,12 +62,12 @@ impl BackupManager {
         let term = confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
         let cluster = cluster_id(&self.member).await;
         let mut lease = self.acquire(cluster, term).await?.keep_alive();
-        let further = Further::default();
+        let named_uploads = NamedUploads::default();
         tokio::select! {
             biased;
             error = lease.lost() => Err(error),
-            result = self.upload(cluster, &further, backoff) => result,
-            never = Box::pin(self.upload_databases(cluster, &further)) => match never {},
+            result = self.upload(cluster, &named_uploads, backoff) => result,
+            never = Box::pin(self.upload_databases(cluster, &named_uploads)) => match never {},
         }
     }
 
@@ -112,7 +112,7 @@ impl BackupManager {
     async fn upload(
         &self,
         cluster: ClusterId,
-        further: &Further,
+        named_uploads: &NamedUploads,
         backoff: &mut Duration,
     ) -> Result<Infallible, BackupError> {
         let clock = &self.env.clock;
@@ -148,7 +148,7 @@ impl BackupManager {
                         .await;
                 }
                 configuration.update(self).await?;
-                self.report(&chain, further, has_stored.then(|| clock.wall().0));
+                self.report(&chain, named_uploads, has_stored.then(|| clock.wall().0));
                 *backoff = BACKOFF_MIN;
             }
             if clock.now().since(audited) >= AUDIT {
@@ -177,13 +177,18 @@ impl BackupManager {
                 biased;
                 () = self.shared.wait_for_urgent_request() => {}
                 () = wait => {}
-                never = self.report_further(&chain, further) => match never {},
+                never = self.report_named(&chain, named_uploads) => match never {},
             }
         }
     }
 
-    /// Publishes the index up to which both the default database and the further ones are stored.
-    fn report(&self, chain: &BackupChain, further: &Further, stored_unix_ms: Option<u64>) {
+    /// Publishes the index up to which both the default database and the named ones are stored.
+    fn report(
+        &self,
+        chain: &BackupChain,
+        named_uploads: &NamedUploads,
+        stored_unix_ms: Option<u64>,
+    ) {
         let mut progress = Progress {
             index: chain.index(),
             stored_unix_ms,
@@ -191,22 +196,22 @@ impl BackupManager {
         };
         if progress.index.is_some() {
             self.shared.set_owned();
-            further.start();
+            named_uploads.start();
         }
         // The setting is read after the chain's state was pinned, and precedes every database.
         if self.settings.get().databases {
-            progress = progress.and(further.progress());
+            progress = progress.and(named_uploads.progress());
         }
         if let Some(index) = progress.index {
-            self.tenants.forget_up_to(index.0);
+            self.named_tracker.forget_up_to(index.0);
         }
         self.shared.report_progress(progress);
     }
 
-    async fn report_further(&self, chain: &BackupChain, further: &Further) -> Infallible {
+    async fn report_named(&self, chain: &BackupChain, named_uploads: &NamedUploads) -> Infallible {
         loop {
-            further.changed().await;
-            self.report(chain, further, None);
+            named_uploads.changed().await;
+            self.report(chain, named_uploads, None);
         }
     }
 

@@ -7,7 +7,7 @@
 
 use super::settings_change::SettingsChanges;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers};
-use crate::requests::{Gate, handle_read_failure};
+use crate::requests::{InitialDataGate, handle_read_failure};
 use crate::storage::Storage;
 use sqlrep_core::{NodeId, PeerError};
 use sqlrep_env::Actor;
@@ -33,7 +33,7 @@ const CONTACT_AGE_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct Probes {
     peers: Peers,
     storage: Storage,
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     settings: Arc<SettingsChanges>,
     /// The worker for probe queries, started by the first check.
     reader: OnceLock<Actor<LocalReader>>,
@@ -99,7 +99,7 @@ impl Probes {
     pub(crate) fn new(
         peers: Peers,
         storage: Storage,
-        gate: Arc<Gate>,
+        gate: Arc<InitialDataGate>,
         settings: Arc<SettingsChanges>,
     ) -> Self {
         Self {

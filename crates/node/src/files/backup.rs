@@ -4,7 +4,7 @@ use super::scratch::{Scratch, ScratchSpace};
 use super::slots::{Slot, Slots};
 use super::{failed, replica_error, script_error, validate};
 use crate::machine::Member;
-use crate::requests::Gate;
+use crate::requests::InitialDataGate;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flate2::Compression;
@@ -103,7 +103,7 @@ struct Job {
 /// Streams the database to clients.
 pub(crate) struct Downloads {
     pub(crate) member: Member,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<InitialDataGate>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) scratch: ScratchSpace,
     pub(crate) slots: Slots,

@@ -25,7 +25,7 @@ use super::{failed, replica_error, request, store_error, validate};
 use crate::activity::Tracker;
 use crate::machine::Member;
 use crate::peer::Peers;
-use crate::requests::{Gate, Writes};
+use crate::requests::{InitialDataGate, Writes};
 use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use flate2::read::MultiGzDecoder;
@@ -75,7 +75,7 @@ pub(crate) type Announce<'a> =
 pub(crate) struct Loads {
     member: Member,
     storage: Storage,
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     writes: Arc<Writes>,
     tracker: Arc<Tracker>,
     pub(super) scratch: ScratchSpace,
@@ -88,7 +88,7 @@ impl Loads {
     pub(crate) fn new(
         peers: Peers,
         storage: Storage,
-        gate: Arc<Gate>,
+        gate: Arc<InitialDataGate>,
         writes: Arc<Writes>,
         tracker: Arc<Tracker>,
         (scratch, turns): (ScratchSpace, Arc<LoadTurns>),

@@ -22,7 +22,7 @@ use super::load::Loads;
 use super::replicate::step_result;
 use crate::activity::Tracker;
 use crate::peer::{self, PeerRequest, Peers, StepResult};
-use crate::requests::{Gate, Queries, Writes};
+use crate::requests::{InitialDataGate, Queries, Writes};
 use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_core::{Cancellation, ReserveOptions, WriteError};
@@ -112,7 +112,7 @@ fn write_error(error: FileError) -> WriteError {
 pub(crate) struct Vacuum {
     pub(crate) peers: Peers,
     pub(crate) storage: Storage,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<InitialDataGate>,
     pub(crate) queries: Arc<Queries>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) loads: Arc<Loads>,

@@ -4,7 +4,7 @@ use super::POLL_INTERVAL;
 use super::state::InitialState;
 use crate::cluster::{ClusterUsers, SettingsChanges};
 use crate::files::Loads;
-use crate::requests::Gate;
+use crate::requests::InitialDataGate;
 use crate::settings::Phase;
 use async_trait::async_trait;
 use sqlrep_backup::Store;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Restores the named databases of a backup while the initial data is pending.
 #[async_trait]
-pub(crate) trait FurtherData: Send + Sync {
+pub(crate) trait NamedData: Send + Sync {
     /// Fails with [`FileError::Conflict`] once this node is no longer the loader. A later call
     /// continues the work of an earlier one.
     async fn restore(
@@ -30,9 +30,9 @@ pub(crate) trait FurtherData: Send + Sync {
 #[derive(Clone)]
 pub struct InitialData {
     pub(crate) state: Arc<InitialState>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<InitialDataGate>,
     pub(crate) loads: Arc<Loads>,
-    pub(crate) further: Arc<dyn FurtherData>,
+    pub(crate) named: Arc<dyn NamedData>,
     pub(crate) settings: Arc<SettingsChanges>,
     pub(crate) users: Arc<ClusterUsers>,
 }

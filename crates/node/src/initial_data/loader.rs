@@ -36,7 +36,7 @@ pub trait Source {
     async fn open(&mut self) -> Result<Option<Box<dyn ByteStream>>, SourceError>;
 
     /// Returns the backup that [`open`](Self::open) has read, if it has named databases.
-    fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
+    fn named_databases(&self) -> Option<(&dyn Store, &Manifest)> {
         None
     }
 
@@ -238,15 +238,15 @@ impl Loader<'_> {
         let state = self.state;
         let announce: Announce<'_> =
             Box::new(move |checksum| Box::pin(attempt.announce(state, checksum)));
-        let (handle, further) = (self.handle, self.source.further_databases());
+        let (handle, named) = (self.handle, self.source.named_databases());
         let accepts_loss = self.source.accepts_loss();
         let configuration = self.source.configuration();
         let loaded = async {
             if let Some(saved) = configuration.filter(|_| view.checksum.is_none()) {
                 Box::pin(handle.restore_configuration(saved)).await?;
             }
-            if let Some((root, manifest)) = further.filter(|_| view.checksum.is_none()) {
-                handle.further.restore(root, manifest, accepts_loss).await?;
+            if let Some((root, manifest)) = named.filter(|_| view.checksum.is_none()) {
+                handle.named.restore(root, manifest, accepts_loss).await?;
             }
             handle.loads.load_initial(content, announce).await
         };

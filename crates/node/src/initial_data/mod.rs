@@ -35,8 +35,8 @@ mod loader;
 mod state;
 mod watcher;
 
-pub(crate) use handle::FurtherData;
 pub use handle::InitialData;
+pub(crate) use handle::NamedData;
 pub use loader::{InitialDataError, Source, SourceError};
 pub(crate) use state::InitialState;
 pub(crate) use watcher::watch;

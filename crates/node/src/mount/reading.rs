@@ -6,7 +6,7 @@ use super::unavailable;
 use super::workers::PageWorkers;
 use crate::inline::inline_writes_max;
 use crate::machine::Member;
-use crate::requests::{Gate, handle_read_failure};
+use crate::requests::{InitialDataGate, handle_read_failure};
 use crate::storage::Storage;
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
 use sqlrep_pages_wire::{
@@ -62,7 +62,7 @@ pub(super) struct Newest {
 pub(super) struct PageReader {
     member: Member,
     store: Arc<Store>,
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     workers: Arc<PageWorkers>,
     pub(super) boards: Arc<Boards>,
     /// Number of reads that are running on the threads of their connections.
@@ -79,7 +79,7 @@ impl PageReader {
     pub(super) fn new(
         member: Member,
         storage: &Storage,
-        gate: Arc<Gate>,
+        gate: Arc<InitialDataGate>,
         workers: Arc<PageWorkers>,
         lease_misses: Arc<AtomicU64>,
     ) -> Self {

@@ -12,7 +12,7 @@ use super::unreplicated::Unreplicated;
 use super::workers::PageWorkers;
 use crate::lazy_worker::LazyWorker;
 use crate::peer::Peers;
-use crate::requests::Gate;
+use crate::requests::InitialDataGate;
 use crate::storage::Storage;
 use futures_util::future::BoxFuture;
 use sqlrep_core::{EntryId, NodeId};
@@ -31,7 +31,7 @@ pub(crate) struct Mounts {
 
 /// What the mounts of a node have in common.
 pub(crate) struct NodeMounts {
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     disk: Arc<dyn Disk>,
     pub(super) workers: Arc<PageWorkers>,
     pub(crate) holds: HoldService,
@@ -69,7 +69,7 @@ impl NodeMounts {
     pub(crate) fn new(
         peers: &Peers,
         storage: &Storage,
-        gate: Arc<Gate>,
+        gate: Arc<InitialDataGate>,
         disk: Arc<dyn Disk>,
     ) -> Arc<Self> {
         let workers = Arc::new(PageWorkers::new(storage.clone()));

@@ -5,7 +5,7 @@ use super::leases::within_call;
 use super::unavailable;
 use crate::peer::rules::lacks_singletons;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers, SingletonCall, Tenure, Watcher};
-use crate::requests::Gate;
+use crate::requests::InitialDataGate;
 use crate::settings::Instance;
 use crate::storage::Storage;
 use sqlrep_core::{ReadLevel, WriteError};
@@ -25,7 +25,7 @@ const RESTART: &str = "start that program with this release's library";
 pub(crate) struct Supervisors {
     peers: Peers,
     storage: Storage,
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     /// The descriptions of the connected clients that have an earlier library.
     earlier: Mutex<Vec<Weak<str>>>,
 }
@@ -59,7 +59,7 @@ fn reply(tenure: Tenure) -> Reply {
 }
 
 impl Supervisors {
-    pub(super) fn new(peers: Peers, storage: Storage, gate: Arc<Gate>) -> Self {
+    pub(super) fn new(peers: Peers, storage: Storage, gate: Arc<InitialDataGate>) -> Self {
         let earlier = Mutex::default();
         Self {
             peers,

@@ -11,8 +11,8 @@ use crate::initial_data::InitialState;
 use crate::lazy_worker::LazyWorker;
 use crate::mount::NodeMounts;
 use crate::peer::{AdvertisedAddresses, Description, Peers};
-use crate::requests::Gate;
-use crate::service::{DatabaseFactory, Extras, NodeInfo, NodeService, Problems, Tenants};
+use crate::requests::InitialDataGate;
+use crate::service::{DatabaseFactory, Extras, NamedServices, NodeInfo, NodeService, Problems};
 use crate::session::{SessionContext, SessionRouter};
 use crate::storage::Storage;
 use crate::tasks::Tasks;
@@ -42,7 +42,11 @@ pub(super) fn node_service(
         settings: opened.shared_settings.clone(),
     };
     let was_member = opened.identity.cluster.0 != 0;
-    let gate = Arc::new(Gate::new(peers.member.clone(), storage.clone(), was_member));
+    let gate = Arc::new(InitialDataGate::new(
+        peers.member.clone(),
+        storage.clone(),
+        was_member,
+    ));
     let pool = ReaderOptions {
         readers: options.readers,
         queue_max: options.read_queue_max,
@@ -58,7 +62,7 @@ pub(super) fn node_service(
     ));
     let extras = extras(options, opened, &peers, (&storage, &gate))?;
     Ok(NodeService {
-        tenants: Tenants::new(peers.clone(), database.clone(), &extras, factory),
+        named_services: NamedServices::new(peers.clone(), database.clone(), &extras, factory),
         extras,
         info: node_info(options, opened),
         problems: problems(options, opened),
@@ -124,7 +128,7 @@ fn node_info(options: &NodeOptions, opened: &Opened) -> NodeInfo {
 fn factory(
     options: &NodeOptions,
     opened: &Opened,
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     router: SessionRouter,
 ) -> DatabaseFactory {
     DatabaseFactory {
@@ -152,7 +156,7 @@ fn extras(
     options: &NodeOptions,
     opened: &Opened,
     peers: &Peers,
-    (storage, gate): (&Storage, &Arc<Gate>),
+    (storage, gate): (&Storage, &Arc<InitialDataGate>),
 ) -> Result<Extras, NodeError> {
     let member = &peers.member;
     Ok(Extras {

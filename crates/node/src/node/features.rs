@@ -50,7 +50,7 @@ impl Node {
             state: self.service.extras.initial_data.clone(),
             gate: database.gate.clone(),
             loads: database.loads.clone(),
-            further: self.service.tenants.clone(),
+            named: self.service.named_services.clone(),
             settings: self.service.settings.clone(),
             users: self.service.users.clone(),
         }

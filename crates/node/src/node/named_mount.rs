@@ -69,9 +69,9 @@ impl NamedMounts {
                 .ok_or(sqlrep_core::ReadError::Stopped)?;
             let binding = match name {
                 DEFAULT_DATABASE => Binding::default(),
-                _ => node.tenants.look_up_usable(name).await?.binding,
+                _ => node.named_services.look_up_usable(name).await?.binding,
             };
-            let database = node.tenants.service(binding).await?;
+            let database = node.named_services.service(binding).await?;
             Ok(MountedDatabase {
                 id: binding.id,
                 mounts: node.extras.mounts.of(&database.peers, &database.storage),

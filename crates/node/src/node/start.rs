@@ -4,7 +4,7 @@
 use super::assemble::node_service;
 use super::handle::Node;
 use super::open::{Opened, explain_denial, open};
-use crate::backup::{self, BackupThread, TenantTracker, Tracker};
+use crate::backup::{self, BackupThread, NamedTracker, Tracker};
 use crate::cluster::{MembershipWatcher, join_cluster};
 use crate::directory::{Identity, IdentityWriter, leave};
 use crate::machine::{Kind, Machine, Member};
@@ -80,7 +80,7 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let tracker = options.backup.is_some().then(|| {
         (
             Tracker::new(opened.store.clone()),
-            TenantTracker::start(&opened.store),
+            NamedTracker::start(&opened.store),
         )
     });
     let authorizer = options.door.clone().map(|door| Authorizer {
@@ -138,7 +138,7 @@ fn run(
     network: Network,
     plan: BootstrapPlan,
     service: Arc<NodeService>,
-    tracker: Option<(Tracker, Arc<TenantTracker>)>,
+    tracker: Option<(Tracker, Arc<NamedTracker>)>,
 ) -> Node {
     let Opened {
         disk,
@@ -183,8 +183,8 @@ fn run(
         secrets.compare(peers.clone(), service.inspector.clone()),
     ));
     spawn(Box::pin(service.roles.clone().run()));
-    spawn(Box::pin(service.tenants.clone().close_unbound()));
-    spawn(Box::pin(service.tenants.clone().purge_expired()));
+    spawn(Box::pin(service.named_services.clone().close_unbound()));
+    spawn(Box::pin(service.named_services.clone().purge_expired()));
     spawn(Box::pin(extras.feed.clone().run()));
     spawn(Box::pin(extensions::follow(
         peers.clone(),
@@ -192,21 +192,21 @@ fn run(
     )));
     spawn(Box::pin(initial_data::watch(extras.initial_data.clone())));
     for ((name, path), status) in options.mirrors().zip(&extras.mirrors) {
-        let (tenants, name) = (service.tenants.clone(), name.to_owned());
-        let find = move || tenants.clone().mirrored(name.clone());
+        let (named_services, name) = (service.named_services.clone(), name.to_owned());
+        let find = move || named_services.clone().mirrored(name.clone());
         let (path, status, executor) = (path.clone(), status.clone(), env.executor.clone());
         spawn(Box::pin(mirror::follow(find, path, status, executor)));
     }
     let backup = (options.backup.clone())
         .zip(extras.backups.continuous.clone())
         .zip(tracker)
-        .map(|((backup, shared), (tracker, tenants))| {
+        .map(|((backup, shared), (tracker, named_tracker))| {
             BackupThread::start(backup::BackupManager {
                 member: member.clone(),
                 backup,
                 takeover: options.backup_takeover.clone(),
                 tracker: Arc::new(tracker),
-                tenants,
+                named_tracker,
                 settings: service.database.storage.settings.clone(),
                 tasks: service.info.tasks.clone(),
                 shared,

@@ -159,8 +159,8 @@ fn find_last_known(
         });
     }
     let mut stamp = last_stamp(mode, &durable.side.mode).map_err(NodeError::database)?;
-    for tenant in store.tenant_states() {
-        stamp = stamp.max(last_stamp(mode, &tenant.mode).map_err(NodeError::database)?);
+    for named in store.tenant_states() {
+        stamp = stamp.max(last_stamp(mode, &named.mode).map_err(NodeError::database)?);
     }
     let members = members.or_else(|| members_in_metadata(&durable.side.core).filter(has_node));
     Ok(LastKnown {

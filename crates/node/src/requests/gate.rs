@@ -57,7 +57,7 @@ impl From<Closed> for FileError {
 }
 
 /// Admits the requests of clients to the database.
-pub(crate) struct Gate {
+pub(crate) struct InitialDataGate {
     member: Member,
     storage: Storage,
     /// Whether the data directory belonged to a cluster at startup.
@@ -67,7 +67,7 @@ pub(crate) struct Gate {
     is_established: AtomicBool,
 }
 
-impl Gate {
+impl InitialDataGate {
     pub(crate) fn new(member: Member, storage: Storage, was_member: bool) -> Self {
         Self {
             member,

@@ -12,7 +12,7 @@
 //!    query has run. Otherwise the query runs again as a linearizable read (safety rule 42:
 //!    leases).
 
-use super::gate::Gate;
+use super::gate::InitialDataGate;
 use crate::inline::inline_queries_max;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers};
 use crate::timeouts::explain_query_limit;
@@ -57,7 +57,7 @@ enum Permitted {
 /// The read path of the database.
 pub(crate) struct Queries {
     peers: Peers,
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     clock: Arc<dyn Clock>,
     pub(crate) readers: Readers,
     /// The memory budget for the rows that queries and sessions read.
@@ -69,7 +69,7 @@ pub(crate) struct Queries {
 impl Queries {
     pub(crate) fn new(
         peers: Peers,
-        gate: Arc<Gate>,
+        gate: Arc<InitialDataGate>,
         clock: Arc<dyn Clock>,
         readers: Readers,
         budget: Arc<MemoryBudget>,

@@ -2,10 +2,10 @@
 
 use super::database::DatabaseService;
 use super::extras::Extras;
+use super::named_services::NamedServices;
 use super::problems::Problems;
 use super::rewind::Rewind;
 use super::status::{NodeInfo, service_role};
-use super::tenants::Tenants;
 use crate::cluster::{
     ClusterUsers, Members, Probes, Roles, Secrets, SettingsChanges, checkpoint_all,
 };
@@ -41,7 +41,7 @@ pub(crate) struct NodeService {
     /// The default database.
     pub(crate) database: Arc<DatabaseService>,
     pub(crate) extras: Extras,
-    pub(crate) tenants: Arc<Tenants>,
+    pub(crate) named_services: Arc<NamedServices>,
 }
 
 #[async_impl]

@@ -26,7 +26,7 @@ fn check_limit(bytes_max: Option<u64>) -> Result<(), DatabaseError> {
 impl NodeService {
     async fn check_new_name(&self, name: &str) -> Result<(), DatabaseError> {
         check_name(name)?;
-        self.tenants.refresh().await?;
+        self.named_services.refresh().await?;
         self.check_aliases(name)
     }
 
@@ -41,24 +41,24 @@ impl NodeService {
 
     async fn give_name(&self, from: &str, to: &str, replaces: bool) -> Result<(), DatabaseError> {
         check_name(to)?;
-        let database = self.tenants.look_up_further(from).await?;
-        if self.tenants.is_reserved_here(from) {
+        let database = self.named_services.look_up_named(from).await?;
+        if self.named_services.is_reserved_here(from) {
             return Err(DatabaseError::Reserved);
         }
         self.check_aliases(to)?;
-        let change = match self.tenants.find(to).filter(|_| replaces) {
+        let change = match self.named_services.find(to).filter(|_| replaces) {
             Some(replaced) if replaced == database => return Ok(()),
             Some(replaced) => CatalogChange::Replace {
                 database,
                 replaced,
-                now_ms: self.tenants.now_ms(),
+                now_ms: self.named_services.now_ms(),
             },
             None => CatalogChange::Name {
                 database,
                 name: to.to_owned(),
             },
         };
-        self.tenants.change(change).await.map(drop)
+        self.named_services.change(change).await.map(drop)
     }
 
     async fn set_limit(&self, database: Binding, bytes_max: u64) -> Result<(), DatabaseError> {
@@ -66,7 +66,7 @@ impl NodeService {
             database,
             bytes_max,
         };
-        self.tenants.change(change).await.map(drop)
+        self.named_services.change(change).await.map(drop)
     }
 
     /// Returns the problem for the databases that have almost reached their size limits.
@@ -110,7 +110,7 @@ impl NodeService {
 #[async_impl]
 impl Catalog for NodeService {
     async fn is_enabled(&self) -> Result<bool, DatabaseError> {
-        self.tenants.is_enabled().await
+        self.named_services.is_enabled().await
     }
 
     fn is_enabled_here(&self) -> bool {
@@ -123,7 +123,7 @@ impl Catalog for NodeService {
     }
 
     async fn list(&self) -> Result<Vec<DatabaseInfo>, DatabaseError> {
-        self.tenants.catch_up().await?;
+        self.named_services.catch_up().await?;
         let (catalog, default) = (self.peers.member.catalog().borrow().clone(), default_row());
         let rows = [&default]
             .into_iter()
@@ -137,7 +137,7 @@ impl Catalog for NodeService {
     }
 
     async fn describe(&self, name: &str) -> Result<DatabaseInfo, DatabaseError> {
-        Ok(self.describe_row(&self.tenants.look_up(name).await?))
+        Ok(self.describe_row(&self.named_services.look_up(name).await?))
     }
 
     fn describe_here(&self, name: &str) -> Option<DatabaseInfo> {
@@ -149,11 +149,15 @@ impl Catalog for NodeService {
     }
 
     async fn open(&self, name: &str) -> Result<Arc<dyn NamedDatabase>, DatabaseError> {
-        let binding = match self.tenants.find(name) {
-            Some(binding) if !self.tenants.is_reserved_here(name) => binding,
-            _ => self.tenants.look_up_usable(name).await?.binding,
+        let binding = match self.named_services.find(name) {
+            Some(binding) if !self.named_services.is_reserved_here(name) => binding,
+            _ => self.named_services.look_up_usable(name).await?.binding,
         };
-        Ok(Arc::new(Named::new(self.tenants.clone(), name, binding)))
+        Ok(Arc::new(Named::new(
+            self.named_services.clone(),
+            name,
+            binding,
+        )))
     }
 
     async fn create_with(
@@ -163,27 +167,27 @@ impl Catalog for NodeService {
     ) -> Result<DatabaseId, DatabaseError> {
         check_limit(new.bytes_max)?;
         self.check_new_name(name).await?;
-        self.tenants.prepare_for_database().await?;
+        self.named_services.prepare_for_database().await?;
         let created = match (new.source, new.before_ms) {
             (Some(source), Some(before_ms)) => {
                 let source = (source, before_ms);
-                Box::pin(self.tenants.fork_backup(source, name, new.bytes_max)).await
+                Box::pin(self.named_services.fork_backup(source, name, new.bytes_max)).await
             }
-            (Some(source), None) => self.tenants.fork(source, name, new.bytes_max).await,
+            (Some(source), None) => self.named_services.fork(source, name, new.bytes_max).await,
             (None, _) => {
                 let row = NewRow::named(name, new.bytes_max.unwrap_or(0));
-                self.tenants.create(row, Contents::Empty).await
+                self.named_services.create(row, Contents::Empty).await
             }
         };
         Ok(created?.id)
     }
 
     async fn reserve(&self, name: &str) -> Result<Option<DatabaseId>, DatabaseError> {
-        if self.tenants.find(name).is_none() {
+        if self.named_services.find(name).is_none() {
             self.check_new_name(name).await?;
-            self.tenants.prepare_for_database().await?;
+            self.named_services.prepare_for_database().await?;
             let row = NewRow::named(name, Allowance::Reservation.encode());
-            match self.tenants.create(row, Contents::Empty).await {
+            match self.named_services.create(row, Contents::Empty).await {
                 Ok(_) | Err(DatabaseError::Change(CatalogError::Exists)) => {}
                 Err(error) => return Err(error),
             }
@@ -198,13 +202,13 @@ impl Catalog for NodeService {
         earlier: Option<Imported>,
     ) -> Result<Imported, DatabaseError> {
         self.check_new_name(name).await?;
-        self.tenants.prepare_for_database().await?;
-        Box::pin(self.tenants.import(name, file, earlier)).await
+        self.named_services.prepare_for_database().await?;
+        Box::pin(self.named_services.import(name, file, earlier)).await
     }
 
     async fn end_reservation(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError> {
-        let is_reserved = |it: &Binding| it.id == id && self.tenants.is_reserved_here(name);
-        match self.tenants.find(name).filter(is_reserved) {
+        let is_reserved = |it: &Binding| it.id == id && self.named_services.is_reserved_here(name);
+        match self.named_services.find(name).filter(is_reserved) {
             Some(database) => self.set_limit(database, 0).await,
             None => Ok(()),
         }
@@ -212,8 +216,8 @@ impl Catalog for NodeService {
 
     async fn limit(&self, name: &str, bytes_max: u64) -> Result<(), DatabaseError> {
         check_limit(Some(bytes_max))?;
-        let database = self.tenants.look_up_further(name).await?;
-        if self.tenants.is_reserved_here(name) {
+        let database = self.named_services.look_up_named(name).await?;
+        if self.named_services.is_reserved_here(name) {
             return Err(DatabaseError::Reserved);
         }
         self.set_limit(database, bytes_max).await
@@ -228,28 +232,34 @@ impl Catalog for NodeService {
     }
 
     async fn delete(&self, name: &str) -> Result<DatabaseId, DatabaseError> {
-        let database = self.tenants.look_up_further(name).await?;
-        Ok(self.tenants.delete(database).await?.id)
+        let database = self.named_services.look_up_named(name).await?;
+        Ok(self.named_services.delete(database).await?.id)
     }
 
     async fn delete_if(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError> {
-        let database = self.tenants.find(name).filter(|found| found.id == id);
+        let database = self
+            .named_services
+            .find(name)
+            .filter(|found| found.id == id);
         let database = database.ok_or(DatabaseError::NotFound)?;
-        self.tenants.delete(database).await.map(drop)
+        self.named_services.delete(database).await.map(drop)
     }
 
     async fn undelete(&self, id: DatabaseId, name: &str) -> Result<(), DatabaseError> {
         self.check_new_name(name).await?;
-        self.tenants.prepare_for_database().await?;
-        let (database, name) = (self.tenants.look_up_deleted(id).await?, name.to_owned());
-        self.tenants
+        self.named_services.prepare_for_database().await?;
+        let (database, name) = (
+            self.named_services.look_up_deleted(id).await?,
+            name.to_owned(),
+        );
+        self.named_services
             .change(CatalogChange::Name { database, name })
             .await
             .map(drop)
     }
 
     async fn purge(&self, id: DatabaseId) -> Result<(), DatabaseError> {
-        let database = self.tenants.look_up_deleted(id).await?;
-        self.tenants.purge(database).await
+        let database = self.named_services.look_up_deleted(id).await?;
+        self.named_services.purge(database).await
     }
 }

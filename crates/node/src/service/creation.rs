@@ -1,6 +1,6 @@
 //! Creates databases: empty ones, and copies of another database or of a file.
 
-use super::tenants::Tenants;
+use super::named_services::NamedServices;
 use crate::files::{EMPTY, Prepared};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId};
 use sqlrep_replica::DatabaseChunks;
@@ -46,7 +46,7 @@ impl<'a> NewRow<'a> {
     }
 }
 
-impl Tenants {
+impl NamedServices {
     /// Checks that a client may add a database, and gives an empty default database its first page.
     /// Backups and initial data take a cluster whose default database is empty for an unused one.
     pub(super) async fn prepare_for_database(&self) -> Result<(), DatabaseError> {

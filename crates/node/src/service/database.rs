@@ -4,7 +4,7 @@ use crate::activity::{QueuedWrite, Tracker};
 use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
 use crate::machine::Member;
 use crate::peer::{Peers, SessionCall};
-use crate::requests::{Gate, Queries, Writes};
+use crate::requests::{InitialDataGate, Queries, Writes};
 use crate::session::{SessionOpener, SessionRouter, canceled};
 use crate::storage::Storage;
 use sqlrep_async_impl::async_impl;
@@ -23,7 +23,7 @@ pub(crate) struct DatabaseService {
     pub(crate) member: Member,
     pub(crate) peers: Peers,
     pub(crate) storage: Storage,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<InitialDataGate>,
     pub(crate) tracker: Arc<Tracker>,
     pub(crate) queries: Arc<Queries>,
     pub(crate) writes: Arc<Writes>,

@@ -47,7 +47,7 @@ impl PeerHandler {
             return rejection;
         }
         match (
-            service.tenants.service(binding).await,
+            service.named_services.service(binding).await,
             request.concerns_database(),
         ) {
             (Ok(database), _) => dispatch(&service, &database, request).await,

@@ -3,7 +3,7 @@
 use super::database::DatabaseService;
 use crate::files::{Downloads, LoadTurns, Loads, ScratchSpace, Slots, Vacuum};
 use crate::peer::Peers;
-use crate::requests::{Gate, Queries, Writes};
+use crate::requests::{InitialDataGate, Queries, Writes};
 use crate::session::{SessionContext, SessionOpener, SessionRouter};
 use crate::storage::Storage;
 use sqlrep_env::{Latency, MemoryBudget, Pool};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The threads, budgets and counters of a node. A database has none of its own.
 pub(crate) struct DatabaseFactory {
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<InitialDataGate>,
     pub(crate) router: SessionRouter,
     pub(crate) session_workers: Arc<Pool>,
     pub(crate) read_budget: Arc<MemoryBudget>,

@@ -1,6 +1,6 @@
 //! Lookups and changes of the catalog, and the purge of deleted databases.
 
-use super::tenants::Tenants;
+use super::named_services::NamedServices;
 use crate::mirror::Mirrored;
 use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{
@@ -16,7 +16,7 @@ const KEEP_DELETED: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum interval between two looks at the deleted databases. The wall clock can jump.
 const PURGE_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Tenants {
+impl NamedServices {
     pub(super) fn now_ms(&self) -> u64 {
         self.default.storage.env().clock.wall().0
     }
@@ -84,7 +84,7 @@ impl Tenants {
     }
 
     /// Like [`look_up`](Self::look_up), for a change that the default database doesn't allow.
-    pub(super) async fn look_up_further(&self, name: &str) -> Result<Binding, DatabaseError> {
+    pub(super) async fn look_up_named(&self, name: &str) -> Result<Binding, DatabaseError> {
         match name {
             DEFAULT_DATABASE => Err(DatabaseError::Default),
             _ => Ok(self.look_up(name).await?.binding),

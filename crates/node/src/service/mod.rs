@@ -14,16 +14,16 @@ mod key_table;
 mod lookup;
 mod monitor;
 mod named;
+mod named_services;
 mod problems;
 mod restore;
 mod rewind;
 mod status;
-mod tenants;
 
 pub(crate) use admin::NodeService;
 pub(crate) use dispatch::PeerHandler;
 pub(crate) use extras::Extras;
 pub(crate) use factory::DatabaseFactory;
+pub(crate) use named_services::NamedServices;
 pub(crate) use problems::Problems;
 pub(crate) use status::{NodeInfo, Replay};
-pub(crate) use tenants::Tenants;

@@ -4,8 +4,8 @@
 //! the handle follows its name, because it was looked up in a catalog that may have been outdated.
 
 use super::database::DatabaseService;
+use super::named_services::NamedServices;
 use super::rewind::Rewind;
-use super::tenants::Tenants;
 use crate::activity::QueuedWrite;
 use crate::files::find_missing_parts;
 use crate::peer::{SessionCall, unopened};
@@ -85,16 +85,16 @@ struct Target {
 }
 
 pub(super) struct Named {
-    tenants: Arc<Tenants>,
+    named_services: Arc<NamedServices>,
     name: String,
     target: Lock<Target>,
 }
 
 impl Named {
-    pub(super) fn new(tenants: Arc<Tenants>, name: &str, binding: Binding) -> Self {
+    pub(super) fn new(named_services: Arc<NamedServices>, name: &str, binding: Binding) -> Self {
         let is_fixed = false;
         Self {
-            tenants,
+            named_services,
             name: name.to_owned(),
             target: Lock::new(Target { binding, is_fixed }),
         }
@@ -105,8 +105,8 @@ impl Named {
         if failed.id == DatabaseId::DEFAULT {
             return Ok(());
         }
-        self.tenants.refresh().await?;
-        let (found, mut target) = (self.tenants.find(&self.name), self.target.lock());
+        self.named_services.refresh().await?;
+        let (found, mut target) = (self.named_services.find(&self.name), self.target.lock());
         match found {
             _ if target.binding != failed => {}
             Some(found) if found == failed || !target.is_fixed => target.binding = found,
@@ -122,7 +122,7 @@ impl Named {
     ) -> Result<T, E> {
         for attempt in 0..ATTEMPTS_MAX {
             let binding = self.target.lock().binding;
-            match self.tenants.service(binding).await {
+            match self.named_services.service(binding).await {
                 Ok(service) => {
                     let result = call(service).await;
                     if !result.as_ref().is_err_and(E::is_unbound) {
@@ -163,7 +163,7 @@ impl Named {
     }
 
     fn router(&self) -> SessionRouter {
-        self.tenants
+        self.named_services
             .default
             .router
             .for_sessions_of(self.binding().id, &self.name)
@@ -205,17 +205,17 @@ impl DatabaseAdmin for Named {
     }
 
     fn has_name(&self) -> bool {
-        self.tenants.find(&self.name) == Some(self.binding())
+        self.named_services.find(&self.name) == Some(self.binding())
     }
 
     async fn change_feed(&self) -> Result<Arc<dyn ChangeFeed>, DatabaseError> {
         self.rebind(self.binding()).await?;
         self.target.lock().is_fixed = true;
-        Ok(self.tenants.feed.of(self.binding()))
+        Ok(self.named_services.feed.of(self.binding()))
     }
 
     async fn delete(&self) -> Result<(), DatabaseError> {
-        self.tenants.delete(self.binding()).await.map(drop)
+        self.named_services.delete(self.binding()).await.map(drop)
     }
 
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
@@ -236,7 +236,7 @@ impl DatabaseAdmin for Named {
     }
 
     async fn rewind(&self, options: RewindOptions) -> Result<Rewound, FileError> {
-        let (database, backups) = (&*self.current(false).await?, &*self.tenants.backups);
+        let (database, backups) = (&*self.current(false).await?, &*self.named_services.backups);
         Rewind { database, backups }.run(options).await
     }
 }
@@ -295,7 +295,7 @@ impl Database for Named {
     }
 
     fn check_limits(&self, request: &Request) -> Result<(), WriteError> {
-        self.tenants.default.check_limits(request)
+        self.named_services.default.check_limits(request)
     }
 
     async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
@@ -306,7 +306,7 @@ impl Database for Named {
     async fn is_read_only(&self, request: &Request) -> bool {
         let binding = self.target.lock().binding;
         // The path of a write also handles reads, and reports why the database is missing.
-        match self.tenants.service(binding).await {
+        match self.named_services.service(binding).await {
             Ok(service) => service.is_read_only(request).await,
             Err(_) => false,
         }
@@ -335,7 +335,7 @@ impl Sessions for Named {
     }
 
     fn connection_defaults(&self) -> ConnectionDefaults {
-        self.tenants.default.connection_defaults()
+        self.named_services.default.connection_defaults()
     }
 
     async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {

@@ -2,11 +2,11 @@
 //! an earlier state.
 
 use super::creation::NewRow;
+use super::named_services::NamedServices;
 use super::rewind::backup_error;
-use super::tenants::Tenants;
 use crate::WRITE_WAIT_MAX;
 use crate::files::{Prepared, failed};
-use crate::initial_data::FurtherData;
+use crate::initial_data::NamedData;
 use crate::settings::{DATABASES, DEFAULT_ALIASES, StoredSettings};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sqlrep_async_impl::async_impl;
@@ -31,7 +31,7 @@ fn file_error(error: DatabaseError) -> FileError {
     }
 }
 
-impl Tenants {
+impl NamedServices {
     /// Downloads and validates the state that a plan was made for.
     async fn fetch(
         &self,
@@ -248,7 +248,7 @@ fn permanent_or_not(error: BackupError) -> FileError {
 }
 
 #[async_impl]
-impl FurtherData for Tenants {
+impl NamedData for NamedServices {
     async fn restore(
         &self,
         root: &dyn Store,

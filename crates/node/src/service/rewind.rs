@@ -99,7 +99,7 @@ impl Rewind<'_> {
         };
         let plan = match (self.database.member.binding().id, target) {
             (DatabaseId::DEFAULT, _) => Plan::find(store, goal).await?,
-            (_, RewindTarget::Before(unix_ms)) => self.plan_further(root, store, unix_ms).await?,
+            (_, RewindTarget::Before(unix_ms)) => self.plan_named(root, store, unix_ms).await?,
             (_, RewindTarget::Txid(0)) => EMPTY,
             (_, RewindTarget::Txid(_)) => Plan::find(store, goal).await?,
         };
@@ -122,7 +122,7 @@ impl Rewind<'_> {
 
     /// Only the manifest can show that a named database was empty at a time, or that its newest
     /// files are lost.
-    async fn plan_further(
+    async fn plan_named(
         &self,
         root: &dyn Store,
         store: &Arc<dyn Store>,

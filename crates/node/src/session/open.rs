@@ -11,7 +11,7 @@ use super::replayed::ReplayedTransaction;
 use super::routing::{GRACE, session_response, unexpected_response};
 use super::transaction::Transaction;
 use crate::peer::{self, PeerRequest, Peers, SessionResponse};
-use crate::requests::Gate;
+use crate::requests::InitialDataGate;
 use crate::{Mode, QUERY_WAIT_MAX};
 use sqlrep_core::{NodeId, WriteError};
 use sqlrep_service::{
@@ -36,7 +36,7 @@ enum Concurrency {
 /// Opens sessions on the database.
 pub(crate) struct SessionOpener {
     peers: Peers,
-    gate: Arc<Gate>,
+    gate: Arc<InitialDataGate>,
     registry: Arc<Registry>,
     context: Arc<SessionContext>,
 }
@@ -44,7 +44,7 @@ pub(crate) struct SessionOpener {
 impl SessionOpener {
     pub(crate) fn new(
         peers: Peers,
-        gate: Arc<Gate>,
+        gate: Arc<InitialDataGate>,
         registry: Arc<Registry>,
         context: SessionContext,
     ) -> Self {

@@ -20,6 +20,6 @@ pub(crate) use initial_data::{Candidate, Phase, Record};
 pub(crate) use shared::SharedSettings;
 pub(crate) use singleton::Instance;
 pub(crate) use stored::{
-    DATABASES, DEFAULT_ALIASES, KEY_EXPIRY, SWITCHES, StoredSettings, TENANT_RULES, Values,
+    DATABASES, DEFAULT_ALIASES, KEY_EXPIRY, NAMED_RULES, SWITCHES, StoredSettings, Values,
     switch_rules,
 };

@@ -32,7 +32,7 @@ pub(crate) const DEFAULT_ALIASES: &str = "default_aliases";
 const ALIASES_BYTES_MAX: usize = 4096;
 
 /// The rules of the first release that supports named databases.
-pub(crate) const TENANT_RULES: Rules = Rules::V8;
+pub(crate) const NAMED_RULES: Rules = Rules::V8;
 
 /// Settings by name, in the form that `/status` shows.
 pub(crate) type Values = BTreeMap<String, String>;
@@ -56,7 +56,7 @@ pub(crate) fn switch_rules(name: &str) -> Rules {
     match name {
         CHANGE_FEED => Rules::V7,
         VOTERS => Rules::V8,
-        DATABASES => TENANT_RULES,
+        DATABASES => NAMED_RULES,
         DROP_KEEPS_ROWS => Rules::V9,
         KEY_EXPIRY => Rules::V10,
         _ => Rules::V6,

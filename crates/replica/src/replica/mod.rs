@@ -1,6 +1,6 @@
 //! Applied entries, checkpoints and snapshot installs of one database.
 
-mod tenancy;
+mod named;
 
 use crate::capture::load_events;
 use crate::change_sink::{Feed, join_mode_metadata};
@@ -42,7 +42,8 @@ pub struct Replica {
     store: Arc<Store>,
     env: Env,
     policy: CheckpointPolicy,
-    /// For a tenant, the replica of the default database, whose checkpoints include the tenant.
+    /// For a named database, the replica of the default database, whose checkpoints include the
+    /// named database.
     root: Option<Arc<Self>>,
     accumulated: Lock<Accumulated>,
     /// The checkpoint in progress. This lock is held while writing the base file, either by a
@@ -56,7 +57,7 @@ pub struct Replica {
     /// Whether a replacement database is being loaded through the log. No applied state is an
     /// anchor during a load.
     staged: AtomicBool,
-    /// Whether the entry that is being finished precedes earlier entries of tenants.
+    /// Whether the entry that is being finished precedes earlier entries of named databases.
     is_early: AtomicBool,
     settings: SharedSettings,
     feed: Feed,
@@ -423,17 +424,17 @@ impl Replica {
     /// Opens a snapshot, or returns `None` if there is no anchor yet. A snapshot of the durable
     /// state has readable pages only while that state is also the newest anchor.
     pub fn snapshot(&self, which: SnapshotKind) -> Option<Source> {
-        let (pin, tenants) = self.store.pin_all(PinKind::Snapshot);
+        let (pin, named_databases) = self.store.pin_all(PinKind::Snapshot);
         match which {
             SnapshotKind::Newest => {
                 pin.end().position?;
-                Some(Source::of(self.store.clone(), pin, tenants))
+                Some(Source::of(self.store.clone(), pin, named_databases))
             }
             SnapshotKind::Durable => {
                 let durable = self.store.durable();
                 durable.position?;
                 if pin.end().position == durable.position {
-                    Some(Source::of(self.store.clone(), pin, tenants))
+                    Some(Source::of(self.store.clone(), pin, named_databases))
                 } else {
                     Some(Source::description(entry_end(&durable)))
                 }
@@ -441,8 +442,8 @@ impl Replica {
         }
     }
 
-    /// Returns the checksum of this database and its tenants after the entry at `index`, if it is
-    /// still known.
+    /// Returns the checksum of this database and the named ones after the entry at `index`, if it
+    /// is still known.
     #[must_use]
     pub fn checksum_at(&self, index: LogIndex) -> Option<u64> {
         self.store.total_checksum_at(index.0)
@@ -454,10 +455,10 @@ impl Replica {
     ///
     /// Returns [`ReplicaError::Damaged`] if pages are corrupt, or the store's error.
     pub fn verify(&self) -> Result<(), ReplicaError> {
-        let (_, tenants) = self.store.pin_all(PinKind::Backup);
-        tenants
+        let (_, named_databases) = self.store.pin_all(PinKind::Backup);
+        named_databases
             .after(None)
-            .try_for_each(|(id, _)| tenants.verify(id))?;
+            .try_for_each(|(id, _)| named_databases.verify(id))?;
         let pages = self.store.verify_pages()?;
         match pages.first() {
             None => Ok(()),

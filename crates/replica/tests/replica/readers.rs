@@ -521,18 +521,18 @@ fn closing_interrupts_a_query_that_has_left_the_queue_but_not_started() {
     drop(ended.recv_timeout(LONG).unwrap());
 }
 
-fn tenant(node: &Node, readers: &Readers, id: u64) -> Readers {
+fn named(node: &Node, readers: &Readers, id: u64) -> Readers {
     let replica = node
         .replica
-        .for_tenant(node.store().database(DatabaseId(id)).unwrap());
-    readers.for_tenant(Arc::new(replica), SqlSettings::default())
+        .for_named(node.store().database(DatabaseId(id)).unwrap());
+    readers.for_named(Arc::new(replica), SqlSettings::default())
 }
 
 #[test]
 fn endless_queries_of_one_database_leave_a_reader_for_another() {
     let node = Node::on_env(12, Env::real());
     let default = pool(&node.replica, 2);
-    let [one, two] = [1, 2].map(|id| tenant(&node, &default, id));
+    let [one, two] = [1, 2].map(|id| named(&node, &default, id));
     let endless = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n";
     for (noisy, quiet) in [(&one, &two), (&one, &default), (&default, &one)] {
         let submit = || {
@@ -551,7 +551,7 @@ fn endless_queries_of_one_database_leave_a_reader_for_another() {
 }
 
 #[test]
-fn idle_connections_of_all_tenants_share_a_limit_and_close_with_their_handle() {
+fn idle_connections_of_all_databases_share_a_limit_and_close_with_their_handle() {
     let mut node = Node::new(13);
     let replica = Replica::new(
         node.store().clone(),
@@ -561,16 +561,16 @@ fn idle_connections_of_all_tenants_share_a_limit_and_close_with_their_handle() {
     node.replica = Arc::new(replica.with_sql_memory(8 << 20));
     let readers = pool(&node.replica, 1);
     let store = node.store().database(DatabaseId(1)).unwrap();
-    let tenants = Vec::from_iter((1..20).map(|id| tenant(&node, &readers, id)));
+    let named_databases = Vec::from_iter((1..20).map(|id| named(&node, &readers, id)));
     // The connection caches the statement, and refers to its store.
     let large = format!("SELECT length('{}')", "x".repeat(200_000));
-    let read = |tenant: &Readers| query(tenant, &large).map(drop).unwrap();
+    let read = |named: &Readers| query(named, &large).map(drop).unwrap();
     let closed = Arc::strong_count(&store);
-    tenants[..2].iter().for_each(read);
+    named_databases[..2].iter().for_each(read);
     assert!(Arc::strong_count(&store) > closed);
-    tenants[2..].iter().for_each(read);
+    named_databases[2..].iter().for_each(read);
     assert_eq!(Arc::strong_count(&store), closed);
-    read(&tenants[0]);
-    drop(tenants);
+    read(&named_databases[0]);
+    drop(named_databases);
     assert_eq!(Arc::strong_count(&store), 1);
 }

@@ -14,7 +14,7 @@
 //!
 //! 1. rqlite's files are never modified, and nothing is written before the comparison succeeds.
 //! 2. No node serves clients before it has the loaded database, and none joins before the load (see
-//!    `gate`). The record makes a restart continue in the same role.
+//!    `load_authorizer`). The record makes a restart continue in the same role.
 //! 3. A node doesn't start if rqlite's database has changed since the takeover, because it would
 //!    silently lack those changes.
 
@@ -22,7 +22,7 @@ mod check;
 mod compare;
 mod difference;
 mod files;
-mod gate;
+mod load_authorizer;
 mod record;
 
 pub(crate) use check::check;
@@ -32,7 +32,7 @@ use crate::error::ServerError;
 use crate::options::{Seed, ServerOptions};
 use compare::Role;
 use files::{Content, DATABASE};
-use gate::Gate;
+use load_authorizer::LoadAuthorizer;
 use record::{Phase, RECORD, Record};
 use sqlrep_backup::Owner;
 use sqlrep_node::{Node, NodeOptions};
@@ -104,7 +104,7 @@ impl Takeover {
     /// Makes the node admit no other node until [`finish`](Self::finish) has succeeded.
     pub(crate) fn delay_joins(&self, node: &mut NodeOptions) {
         let (inner, is_loaded) = (node.door.take(), self.is_loaded.subscribe());
-        node.door = Some(Arc::new(Gate { inner, is_loaded }));
+        node.door = Some(Arc::new(LoadAuthorizer { inner, is_loaded }));
     }
 
     /// Waits until the node has the database, and records that.

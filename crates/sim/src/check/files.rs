@@ -23,7 +23,7 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
             // A flipped bit remains in the file if the node never read the page.
             Err(Corruption { generation, what })
                 if machine.corrupt_generation() == Some(generation)
-                    || machine.has_corrupt_tenant() =>
+                    || machine.has_corrupt_named_file() =>
             {
                 world.note(format_args!("{}'s files: {what}", name(machine.number)));
             }
@@ -46,7 +46,7 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
         }
         let (other, first) = &found[0];
         if base.position == first.position
-            && (&base.bytes, &base.further) != (&first.bytes, &first.further)
+            && (&base.bytes, &base.named) != (&first.bytes, &first.named)
         {
             world.problem(format_args!("the files of nodes {node} and {other} differ"));
         }
@@ -60,7 +60,7 @@ struct Base {
     index: u64,
     bytes: Vec<u8>,
     /// The named databases that have pages, by their IDs.
-    further: BTreeMap<DatabaseId, Vec<u8>>,
+    named: BTreeMap<DatabaseId, Vec<u8>>,
 }
 
 /// A description of corrupt files. The generation is 0 if the store could not be opened.
@@ -90,7 +90,7 @@ pub(crate) fn read_checkpoint(
     let base = base(&copy).map_err(|corruption| corruption.what)?;
     let bytes = match id {
         DatabaseId::DEFAULT => &base.bytes,
-        _ => base.further.get(&id).ok_or("the database is empty")?,
+        _ => base.named.get(&id).ok_or("the database is empty")?,
     };
     let sqlite = open_checked(bytes).map_err(|error| error.to_string())?;
     Ok((base.index, sqlite))
@@ -122,11 +122,11 @@ fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
             .position
             .map_or(0, |position| position.index),
         bytes,
-        further: further_files(store).map_err(|error| error.to_string())?,
+        named: named_files(store).map_err(|error| error.to_string())?,
     })
 }
 
-fn further_files(store: &Store) -> Result<BTreeMap<DatabaseId, Vec<u8>>, Box<dyn Error>> {
+fn named_files(store: &Store) -> Result<BTreeMap<DatabaseId, Vec<u8>>, Box<dyn Error>> {
     let (pins, mut files) = (store.pin_all(PinKind::Backup).1, BTreeMap::new());
     let page_bytes = store.page_size().bytes() as usize;
     for (id, state) in pins.after(None).filter(|(_, state)| state.pages.0 > 0) {

@@ -415,7 +415,7 @@ impl Faults {
         }
         if machine.shape.databases > 1
             && self.random.chance(70)
-            && let Some(path) = machine.rot_tenant(&self.random)
+            && let Some(path) = machine.rot_named_file(&self.random)
         {
             let node = name(machine.number);
             self.world.note(format_args!("bit rot in {path} on {node}"));

@@ -288,7 +288,7 @@ fn a_followed_copy_moves_with_its_name() {
 }
 
 #[test]
-fn a_cluster_that_lacks_later_writes_to_a_further_database_does_not_take_the_backup() {
+fn a_cluster_that_lacks_later_writes_to_a_named_database_does_not_take_the_backup() {
     let destination = tempfile::tempdir().unwrap();
     let destination = destination.path();
     let mut owner = start(1, destination, &["--databases"]);

@@ -300,7 +300,7 @@ async fn a_key_that_no_restore_point_needs_can_be_removed() {
 }
 
 #[tokio::test]
-async fn a_further_database_gets_a_new_snapshot_when_its_old_key_is_gone() {
+async fn a_named_database_gets_a_new_snapshot_when_its_old_key_is_gone() {
     let (old, new) = (generate_age_key(), generate_age_key());
     let both = format!("{new}{old}");
     let mut backup = TestBackup::encrypted(&old).await;

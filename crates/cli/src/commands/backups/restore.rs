@@ -1,7 +1,9 @@
 //! `sqlrep restore`: restores a database file from a continuous backup.
 
-use super::arguments::{RestoreArguments};
+use super::arguments::RestoreArguments;
 use super::followed::Followed;
+use super::integrity::check;
+use super::time::time;
 use super::{block_on, follow, list, local_error, named, os_error, report_error, resolve};
 use crate::exit::Exit;
 use crate::output::logging::{self, LogFormat};
@@ -20,8 +22,6 @@ use sqlrep_server::{Mount, Signals};
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use super::integrity::{check};
-use super::time::{time};
 
 /// Runs `sqlrep restore`, and prints which state was restored.
 pub(crate) fn run(arguments: &RestoreArguments) -> Exit {

@@ -1,7 +1,7 @@
 //! The errors of `sqlrep bench`.
 
+use sqlrep_bench::BenchError;
 use sqlrep_bench::compare::CompareError;
-use sqlrep_bench::{BenchError};
 use std::io;
 use std::path::PathBuf;
 

@@ -162,7 +162,7 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
                 sync_floor: bench.sync_floor,
                 ..HttpBench::new(program, bench.folder, env)
             };
-            on_report(sqlrep_bench::http::tenants(
+            on_report(sqlrep_bench::http::neighbors(
                 &processes,
                 arguments.databases,
             )?);

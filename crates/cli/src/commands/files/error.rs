@@ -1,6 +1,6 @@
 //! The errors of a file transfer.
 
-use crate::client::{ClientError};
+use crate::client::ClientError;
 use sqlrep_backup::BackupError;
 use std::io;
 use std::path::Path;

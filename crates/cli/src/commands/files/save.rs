@@ -11,7 +11,7 @@ use sqlrep_backup::BackupKey;
 use sqlrep_server::Mount;
 use sqlrep_user_file::paths::with_suffix;
 use std::fs::File;
-use std::io::{self, Write, Read};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 /// The options of a download, apart from those that the file name selects.

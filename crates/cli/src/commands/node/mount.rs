@@ -64,8 +64,8 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
         mount.moves_in = arguments.init_from.iter().any(|file| named.takes(file));
         mount
     };
-    let further = arguments.mount_database.iter().map(|it| (it, false));
-    let further = further.chain(
+    let others = arguments.mount_database.iter().map(|it| (it, false));
+    let others = others.chain(
         arguments
             .mount_database_read_only
             .iter()
@@ -75,7 +75,7 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
     let directory = directory.map(|path| mount(&Mount::of_directory(path).path, false));
     Ok(writable
         .chain(read_only)
-        .chain(further.map(named))
+        .chain(others.map(named))
         .chain(directory)
         .collect())
 }

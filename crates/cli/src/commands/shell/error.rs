@@ -1,6 +1,6 @@
 //! The errors of a statement or a dot command.
 
-use crate::client::{ClientError};
+use crate::client::ClientError;
 use crate::commands::files::FileError;
 use sqlrep_script::ScriptError;
 use std::io;

@@ -30,6 +30,7 @@ use crate::exit::Exit;
 use crate::output::terminal;
 use completion::Completion;
 use connection::Connection;
+use error::ShellError;
 use format::Layout;
 use interrupt::Interrupts;
 use rustyline::error::ReadlineError;
@@ -41,7 +42,6 @@ use statements::Statements;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::path::PathBuf;
 use std::sync::Arc;
-use error::{ShellError};
 
 const HISTORY_LINES_MAX: usize = 1000;
 

@@ -1,7 +1,7 @@
 //! The leader's uploads of the named databases, which share the default database's lease.
 //!
 //! ```text
-//!   TenantTracker ─► backlog ─► up to 16 uploads ─► manifest ─► the backed-up index
+//!   NamedTracker ─► backlog ─► up to 16 uploads ─► manifest ─► the backed-up index
 //!                                   upkeep, when the manifest says that it is due ◄─┘
 //! ```
 //!
@@ -21,14 +21,14 @@
 mod backlog;
 mod census;
 mod check;
-mod further;
+mod named_uploads;
 mod rows;
 mod upkeep;
 mod upload;
 mod uploader;
 
 pub(super) use check::Damaged;
-pub(super) use further::Further;
+pub(super) use named_uploads::NamedUploads;
 
 use super::authority::Authority;
 use super::backups::LastNode;
@@ -49,24 +49,24 @@ impl BackupManager {
     pub(super) async fn upload_databases(
         &self,
         cluster: ClusterId,
-        further: &Further,
+        named_uploads: &NamedUploads,
     ) -> Infallible {
-        further.started.wait().await;
+        named_uploads.started.wait().await;
         let mut backoff = BACKOFF_MIN;
         loop {
             let attempt = async {
                 self.wait_for_databases().await?;
                 let mut uploader = Uploader::open(self, cluster, Raft::Running).await?;
-                uploader.run(further).await
+                uploader.run(named_uploads).await
             };
-            let before = further.progress().index;
+            let before = named_uploads.progress().index;
             let Err::<Infallible, _>(error) = attempt.await;
             let failing = Some(error.to_string());
-            let progress = further.progress();
+            let progress = named_uploads.progress();
             if progress.index > before {
                 backoff = BACKOFF_MIN;
             }
-            further.report(Progress {
+            named_uploads.report(Progress {
                 failing,
                 ..progress
             });
@@ -100,17 +100,17 @@ impl BackupManager {
             }
             Authority::Owner | Authority::Takeover(_) => {}
         }
-        if self.has_further_data() {
+        if self.has_named_data() {
             Requirement::announce(root, authority.predecessor()).await?;
         }
         Ok(())
     }
 
-    fn has_further_data(&self) -> bool {
+    fn has_named_data(&self) -> bool {
         let catalog = self.member.catalog().borrow().clone();
         catalog
             .live()
-            .any(|row| self.tenants.state(row.binding.id).pages.0 > 0)
+            .any(|row| self.named_tracker.state(row.binding.id).pages.0 > 0)
     }
 
     async fn wait_for_databases(&self) -> Result<(), BackupError> {

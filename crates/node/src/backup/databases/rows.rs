@@ -138,7 +138,7 @@ impl Rows {
             (Some(_), old)
                 if upload.is_none()
                     && !old.as_ref().is_some_and(Listed::is_live)
-                    && self.manager.tenants.state(id).pages.0 > 0 =>
+                    && self.manager.named_tracker.state(id).pages.0 > 0 =>
             {
                 return;
             }
@@ -170,7 +170,7 @@ impl Rows {
     fn lists_all(&self, cluster: ClusterId) -> bool {
         let is_current = |row: &Listed| {
             row.upload.is_some_and(|it| it.stamp.cluster == cluster.0)
-                || row.checksum() == self.manager.tenants.state(row.id).checksum.0
+                || row.checksum() == self.manager.named_tracker.state(row.id).checksum.0
         };
         let is_listed = |row: &DatabaseRow| {
             let listed = self.get(row.binding.id);

@@ -4,7 +4,7 @@
 use super::backlog::{Backlog, Care, Pending};
 use super::census::Census;
 use super::rows::Rows;
-use super::upload::TenantBackup;
+use super::upload::NamedBackup;
 use crate::backup::manager::BackupManager;
 use crate::backup::verify::verify;
 use sqlrep_backup::databases::{
@@ -58,7 +58,7 @@ impl Jobs {
     pub(super) fn new(manager: Arc<BackupManager>, cluster: ClusterId) -> Self {
         Self {
             verified: manager.now_ms() / VERIFY_EVERY_MS,
-            buffers: manager.tenants.new_buffers(),
+            buffers: manager.named_tracker.new_buffers(),
             manager,
             resting: BTreeMap::new(),
             cluster,
@@ -129,12 +129,12 @@ impl Jobs {
         (row.purged_ms.is_none() && !self.busy.contains(&row.id)).then_some(row)
     }
 
-    fn spawn<F>(&mut self, row: &Listed, job: impl FnOnce(TenantBackup) -> F)
+    fn spawn<F>(&mut self, row: &Listed, job: impl FnOnce(NamedBackup) -> F)
     where
         F: Future<Output = Result<Done, BackupError>> + Send + 'static,
     {
         let (id, cluster) = (row.id, self.cluster);
-        let job = job(TenantBackup {
+        let job = job(NamedBackup {
             manager: self.manager.clone(),
             buffers: self.buffers.clone(),
             cluster,
@@ -211,7 +211,7 @@ impl Jobs {
     }
 }
 
-async fn visit(backup: TenantBackup) -> Result<Done, BackupError> {
+async fn visit(backup: NamedBackup) -> Result<Done, BackupError> {
     let manager = &backup.manager;
     let store = database_store(&*manager.backup.store, backup.id)?;
     let stored = backup.listed.map(|upload| upload.txid).unwrap_or_default();
@@ -233,13 +233,13 @@ async fn visit(backup: TenantBackup) -> Result<Done, BackupError> {
     Ok(Done::Visited(upkeep, snapshot))
 }
 
-async fn delete(backup: TenantBackup) -> Result<Done, BackupError> {
+async fn delete(backup: NamedBackup) -> Result<Done, BackupError> {
     delete_all(&*database_store(&*backup.manager.backup.store, backup.id)?).await?;
     Ok(Done::Deleted)
 }
 
 /// Reads a damaged backup again, in case the corruption happened in transit.
-async fn verify_twice(backup: TenantBackup) -> Result<Done, BackupError> {
+async fn verify_twice(backup: NamedBackup) -> Result<Done, BackupError> {
     let Some(listed) = backup.listed else {
         return Ok(Done::Verified(None));
     };

@@ -5,7 +5,7 @@ use crate::backup::authority::confirm_leadership;
 use crate::backup::chain::BackupChain;
 use crate::backup::history::History;
 use crate::backup::manager::BackupManager;
-use crate::backup::tenant_tracker::TenantView;
+use crate::backup::named_tracker::NamedView;
 use sqlrep_backup::databases::{Buffers, Upload, database_store, find_damage, resume};
 use sqlrep_backup::{BackupError, Damage, Provenance, Stamp, Txid, Writer, losses, rotation};
 use sqlrep_core::{ClusterId, DatabaseId, ReadLevel};
@@ -19,7 +19,7 @@ pub(super) enum Raft {
 }
 
 /// The backup of one named database.
-pub(super) struct TenantBackup {
+pub(super) struct NamedBackup {
     pub(super) manager: Arc<BackupManager>,
     pub(super) buffers: Arc<Buffers>,
     pub(super) cluster: ClusterId,
@@ -34,10 +34,10 @@ pub(super) fn task_failed(error: tokio::task::JoinError) -> BackupError {
     }
 }
 
-impl TenantBackup {
-    fn view(&self) -> Result<TenantView, BackupError> {
+impl NamedBackup {
+    fn view(&self) -> Result<NamedView, BackupError> {
         let manager = &self.manager;
-        manager.tenants.view(self.id, manager.applied_index())
+        manager.named_tracker.view(self.id, manager.applied_index())
     }
 
     fn listed_writer(&self) -> Result<Writer, BackupError> {
@@ -56,7 +56,7 @@ impl TenantBackup {
         last.map(|it| (it.txid, it.stamp))
     }
 
-    fn chain(&self, writer: Writer, view: &TenantView) -> BackupChain {
+    fn chain(&self, writer: Writer, view: &NamedView) -> BackupChain {
         let mut provenance = Provenance::default();
         provenance.stamp = self.last_known(&writer);
         BackupChain::resume(writer, self.cluster, &provenance, view)
@@ -121,7 +121,7 @@ impl TenantBackup {
         let mut chain = self.chain(writer, &view);
         if care > Care::Trust {
             // The manifest may have lost its newest files too.
-            let reported = self.manager.tenants.state_up_to(self.id, reported);
+            let reported = self.manager.named_tracker.state_up_to(self.id, reported);
             chain.record_loss(known, reported).await?;
         }
         if care == Care::Snapshot {

@@ -1,10 +1,10 @@
 //! The loop that uploads the changed databases and then the manifest.
 
 use super::backlog::{Backlog, Care, Pending};
-use super::further::Further;
+use super::named_uploads::NamedUploads;
 use super::rows::Rows;
 use super::upkeep::Jobs;
-use super::upload::{Raft, TenantBackup, task_failed};
+use super::upload::{NamedBackup, Raft, task_failed};
 use crate::backup::authority::confirm_leadership;
 use crate::backup::manager::BackupManager;
 use crate::backup::rotation::Rotation;
@@ -74,7 +74,7 @@ impl Uploader {
         let manager = Arc::new(manager.clone());
         let mut uploader = Self {
             rows: Rows::new(manager.clone(), writer, cluster),
-            buffers: manager.tenants.new_buffers(),
+            buffers: manager.named_tracker.new_buffers(),
             jobs: Jobs::new(manager.clone(), cluster),
             manager,
             cluster,
@@ -86,7 +86,7 @@ impl Uploader {
             retry: (Instant::now(), BACKOFF),
         };
         // The comparison covers these changes.
-        uploader.manager.tenants.take_changed();
+        uploader.manager.named_tracker.take_changed();
         uploader.compare();
         Ok(uploader)
     }
@@ -115,7 +115,7 @@ impl Uploader {
         writer.newest_stamp().is_none_or(|stamp| {
             // The checksum doesn't cover deleted databases.
             let is_later = stamp.cluster == self.cluster.0 && stamp.index > manager.applied_index();
-            is_later || stamp.checksum != manager.tenants.digest(&catalog)
+            is_later || stamp.checksum != manager.named_tracker.digest(&catalog)
         })
     }
 
@@ -135,7 +135,7 @@ impl Uploader {
             .chain(catalog.deleted())
             .map(|row| row.binding.id)
         {
-            let state = self.manager.tenants.state(id);
+            let state = self.manager.named_tracker.state(id);
             let stored = self.rows.get(id).map_or(0, |row| row.checksum());
             let has_changed = state.position.is_some_and(|at| Some(at.index) > complete);
             if has_changed || state.checksum.0 != stored {
@@ -152,7 +152,7 @@ impl Uploader {
     fn collect(&mut self) {
         self.collected = self.manager.applied_index();
         self.rows.follow_catalog(self.collected);
-        let Some(changed) = self.manager.tenants.take_changed() else {
+        let Some(changed) = self.manager.named_tracker.take_changed() else {
             return self.compare();
         };
         for (id, first) in changed {
@@ -163,7 +163,10 @@ impl Uploader {
         }
     }
 
-    pub(super) async fn run(&mut self, further: &Further) -> Result<Infallible, BackupError> {
+    pub(super) async fn run(
+        &mut self,
+        named_uploads: &NamedUploads,
+    ) -> Result<Infallible, BackupError> {
         let mut compactor = self
             .manager
             .compactor(self.rows.writer.destination().clone());
@@ -179,7 +182,7 @@ impl Uploader {
                 self.collect();
             }
             self.upload_until(Instant::now() + ROUND_MAX).await?;
-            further.report(self.store_manifest().await?);
+            named_uploads.report(self.store_manifest().await?);
             while let Some(done) = self.jobs.running.try_join_next() {
                 self.jobs.finish(
                     done.map_err(task_failed)?,
@@ -191,10 +194,11 @@ impl Uploader {
             let manifest = &**self.rows.writer.destination();
             if !compactor.is_busy() && rotation.needs_snapshot(manifest).await {
                 self.rows.mark_outdated();
-                further.report(self.store_manifest().await?);
+                named_uploads.report(self.store_manifest().await?);
                 compactor.begin_snapshot(self.rows.writer.snapshot());
             }
-            self.maintain_manifest(&mut compactor, further).await?;
+            self.maintain_manifest(&mut compactor, named_uploads)
+                .await?;
             wakeup = self.wait(began).await?;
         }
     }
@@ -274,7 +278,7 @@ impl Uploader {
     }
 
     fn spawn(&mut self, id: DatabaseId, care: Care) {
-        let backup = TenantBackup {
+        let backup = NamedBackup {
             manager: self.manager.clone(),
             buffers: self.buffers.clone(),
             cluster: self.cluster,
@@ -326,11 +330,11 @@ impl Uploader {
     async fn maintain_manifest(
         &self,
         compactor: &mut Compactor,
-        further: &Further,
+        named_uploads: &NamedUploads,
     ) -> Result<(), BackupError> {
         let (writer, now_ms) = (&self.rows.writer, self.manager.now_ms());
         if let Some(damage) = compactor.poll_damage(writer.newest(), now_ms) {
-            further.report(Progress::default());
+            named_uploads.report(Progress::default());
             let what = format!("the list of databases can't be restored: {damage}");
             return Err(BackupError::Unknown { what });
         }

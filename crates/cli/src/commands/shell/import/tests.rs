@@ -1,10 +1,10 @@
 //! Tests of `.import` against plain SQLite, with one batch and with many.
 
 use super::*;
+use crate::commands::shell::format::Rows;
 use rusqlite::types::Value;
 use std::cell::RefCell;
 use std::fmt::Write;
-use crate::commands::shell::format::{Rows};
 
 /// A plain SQLite database that can limit the rows that a transaction inserts into `t`.
 struct Sqlite {

@@ -53,7 +53,7 @@ fn databases_are_separate_on_every_node_and_an_unknown_name_is_an_error() {
     });
 }
 
-fn further_databases_need_the_switch_which_stays_on() {
+fn named_databases_need_the_switch_which_stays_on() {
     simulated(async || {
         let mut world = World::new(2);
         let nodes = world.ready().await;
@@ -206,7 +206,7 @@ fn small_and_large_forks_are_independent_copies() {
 
 test_in_both_modes!(
     databases_are_separate_on_every_node_and_an_unknown_name_is_an_error,
-    further_databases_need_the_switch_which_stays_on,
+    named_databases_need_the_switch_which_stays_on,
     a_key_belongs_to_one_database,
     an_outdated_node_never_reaches_the_database_that_had_the_name,
     a_deleted_database_can_be_brought_back_until_it_is_purged,

@@ -69,7 +69,7 @@ async fn restored(store: &Arc<MemoryStore>, seed: u64) -> (Node, World) {
 }
 
 #[test]
-fn a_cluster_that_was_restored_from_one_database_announces_its_further_ones() {
+fn a_cluster_that_was_restored_from_one_database_announces_its_named_ones() {
     select(Mode::Page);
     simulated(async || {
         let store = backup_with(None).await;

@@ -17,7 +17,7 @@ pub(crate) enum CommitOrder {
 }
 
 /// The SQLite connection that uses a replicated file.
-pub(crate) trait Host {
+pub(crate) trait ApplicationConnection {
     /// Returns whether the connection has an open transaction on this file, which prevents SQLite
     /// from beginning again after `SQLITE_BUSY`.
     fn has_read(&self) -> bool;

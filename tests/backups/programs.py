@@ -1,6 +1,6 @@
 """Process helpers for the scripts in this directory.
 
-`cargo xtask replicas` passes the paths of sqlrep, Litestream, an empty directory and the storage
+`cargo xtask backups` passes the paths of sqlrep, Litestream, an empty directory and the storage
 emulators.
 """
 
@@ -18,7 +18,7 @@ SERVERS = sys.argv[4:]
 
 # Use dummy credentials for the local S3 server, never the host's own credentials.
 # .cargo/without-cloud has removed those, and has disabled the metadata services.
-assert os.environ.get("AWS_EC2_METADATA_DISABLED") == "true", "run this script with cargo xtask replicas"
+assert os.environ.get("AWS_EC2_METADATA_DISABLED") == "true", "run this script with cargo xtask backups"
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("LITESTREAM_")}
 ENVIRONMENT |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 

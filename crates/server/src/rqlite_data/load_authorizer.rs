@@ -12,13 +12,13 @@ use tokio::sync::watch;
 
 /// A join authorizer that waits for the load, and then leaves the decision to `inner`.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct LoadAuthorizer {
     pub(super) inner: Option<Arc<dyn JoinAuthorizer>>,
     pub(super) is_loaded: watch::Receiver<bool>,
 }
 
 #[async_trait]
-impl JoinAuthorizer for Gate {
+impl JoinAuthorizer for LoadAuthorizer {
     fn pass(&self) -> Vec<u8> {
         let pass = self.inner.as_ref().map(|inner| inner.pass());
         pass.unwrap_or_default()

@@ -23,7 +23,7 @@ struct Open {
     uses: u64,
 }
 
-pub(crate) struct Tenants {
+pub(crate) struct NamedServices {
     pub(super) peers: Peers,
     pub(super) default: Arc<DatabaseService>,
     pub(super) backups: Arc<Backups>,
@@ -32,7 +32,7 @@ pub(crate) struct Tenants {
     open: Lock<Open>,
 }
 
-impl Tenants {
+impl NamedServices {
     pub(crate) fn new(
         peers: Peers,
         default: Arc<DatabaseService>,
@@ -96,7 +96,7 @@ impl Tenants {
             ..self.default.storage.clone()
         };
         let settings = storage.settings.get().sql.clone();
-        let readers = (self.default.queries.readers).for_tenant(storage.replica.clone(), settings);
+        let readers = (self.default.queries.readers).for_named(storage.replica.clone(), settings);
         let peers = Peers {
             member,
             ..self.peers.clone()

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Replica {
-    /// Creates the replica of a tenant of this one's store. It shares the settings, the functions,
-    /// the memory limits and the change feed.
+    /// Creates the replica of a named database of this one's store. It shares the settings, the
+    /// functions, the memory limits and the change feed.
     #[doc(hidden)]
     #[must_use]
-    pub fn for_tenant(self: &Arc<Self>, store: Arc<Store>) -> Self {
+    pub fn for_named(self: &Arc<Self>, store: Arc<Store>) -> Self {
         Self {
             root: Some(self.clone()),
             functions: self.functions.clone(),
@@ -41,7 +41,8 @@ impl Replica {
         self.root.as_deref().unwrap_or(self)
     }
 
-    /// Gives the new tenant `target` the pages of `source`, as the result of the entry `at`.
+    /// Gives the new named database `target` the pages of `source`, as the result of the entry
+    /// `at`.
     ///
     /// # Errors
     ///
@@ -81,31 +82,31 @@ impl Replica {
         self.begin_with(&*self.store.database(target)?, count, pages, at)
     }
 
-    /// Gives an empty tenant its first state.
+    /// Gives an empty named database its first state.
     fn begin_with(
         &self,
-        tenant: &Store,
+        named: &Store,
         count: PageCount,
         pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
         (at, time): (EntryId, UnixMillis),
     ) -> Result<(), ReplicaError> {
-        tenant.finish(Finish {
+        named.finish(Finish {
             position: position(at),
-            version: tenant.publish_pages(count, pages)?,
+            version: named.publish_pages(count, pages)?,
             side: Metadata::default(),
             anchor: true,
         })?;
         let events = EntryEvents::Known(time, vec![Item::Replaced]);
-        self.feed.defer(at.index.0, tenant.id(), events);
-        self.record_copy(at.index.0, tenant);
+        self.feed.defer(at.index.0, named.id(), events);
+        self.record_copy(at.index.0, named);
         Ok(())
     }
 
-    pub(super) fn record_copy(&self, index: u64, tenant: &Store) {
-        let pages = u64::from(tenant.committed().pages.0);
+    pub(super) fn record_copy(&self, index: u64, named: &Store) {
+        let pages = u64::from(named.committed().pages.0);
         self.copies
             .lock()
-            .record(index, pages * u64::from(tenant.page_size().bytes()));
+            .record(index, pages * u64::from(named.page_size().bytes()));
     }
 
     pub(super) fn copied_bytes(&self) -> u64 {
@@ -122,8 +123,8 @@ impl Replica {
             || (self.is_staged() && !self.store.is_memory_full())
     }
 
-    /// Runs `finish`, which finishes an entry of the default database although tenants still have
-    /// to finish earlier ones.
+    /// Runs `finish`, which finishes an entry of the default database although named databases
+    /// still have to finish earlier ones.
     #[doc(hidden)]
     pub fn early<T>(&self, finish: impl FnOnce() -> T) -> T {
         self.is_early.store(true, Ordering::Release);

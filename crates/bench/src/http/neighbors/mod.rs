@@ -158,7 +158,7 @@ async fn scale_rows(
 ///
 /// Fails if a node fails, or if it rejects a request that isn't part of a flood.
 #[doc(hidden)]
-pub fn tenants(bench: &HttpBench, count: usize) -> Result<Report, BenchError> {
+pub fn neighbors(bench: &HttpBench, count: usize) -> Result<Report, BenchError> {
     let (runtime, count) = (runtime()?, count.max(CLIENTS));
     let memory = format!("--memory={MEMORY_MIB}MiB");
     let flags = vec!["--databases".to_owned(), memory.clone()];

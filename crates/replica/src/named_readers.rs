@@ -1,4 +1,5 @@
-//! The reader connections of one tenant, which run on the workers of the default database's pool.
+//! The reader connections of one named database, which run on the workers of the default database's
+//! pool.
 
 use crate::idle_list::IdleList;
 use crate::{LocalReader, Replica};
@@ -7,7 +8,8 @@ use sqlrep_env::Lock;
 use sqlrep_sql::SqlSettings;
 use std::sync::Arc;
 
-/// The idle connections of all tenants. Each has a page cache, which no other budget counts.
+/// The idle connections of all named databases. Each has a page cache, which no other budget
+/// counts.
 #[derive(Clone)]
 pub(crate) struct IdleReaders(Arc<Lock<IdleList<Box<LocalReader>>>>);
 
@@ -18,15 +20,16 @@ impl IdleReaders {
     }
 }
 
-pub(crate) struct TenantReaders {
+pub(crate) struct NamedReaders {
     replica: Arc<Replica>,
     settings: SqlSettings,
     idle: IdleReaders,
-    /// The tenant's ID wouldn't do, because a snapshot gives the tenant another store.
+    /// The named database's ID wouldn't do, because a snapshot gives the named database another
+    /// store.
     owner: u64,
 }
 
-impl TenantReaders {
+impl NamedReaders {
     pub(crate) fn new(
         replica: Arc<Replica>,
         settings: SqlSettings,
@@ -50,28 +53,28 @@ impl TenantReaders {
     }
 }
 
-impl Drop for TenantReaders {
+impl Drop for NamedReaders {
     fn drop(&mut self) {
         while self.take().is_some() {}
     }
 }
 
-/// Calls `read` with a connection of `tenant` in place of `own`, or else with `own`.
+/// Calls `read` with a connection of `named` in place of `own`, or else with `own`.
 pub(crate) fn with_reader<T>(
     own: &mut LocalReader,
-    tenant: Option<&TenantReaders>,
+    named: Option<&NamedReaders>,
     read: impl FnOnce(&mut LocalReader) -> T,
 ) -> T {
-    let Some(tenant) = tenant else {
+    let Some(named) = named else {
         return read(own);
     };
-    let open = || Box::new(tenant.replica.reader(&tenant.settings));
-    let mut reader = tenant.take().unwrap_or_else(open);
+    let open = || Box::new(named.replica.reader(&named.settings));
+    let mut reader = named.take().unwrap_or_else(open);
     reader.take_over_stop(own);
     let result = read(&mut reader);
     own.arm_stop();
     let bytes = reader.memory_bytes();
-    let evicted = tenant.idle.0.lock().put(tenant.owner, reader, bytes);
+    let evicted = named.idle.0.lock().put(named.owner, reader, bytes);
     // Closing connections takes too long for the lock.
     drop(evicted);
     result

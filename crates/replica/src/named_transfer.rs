@@ -1,27 +1,28 @@
-//! The tenants of a snapshot, which follow the pages of the default database in the order of their
-//! IDs.
+//! The named databases of a snapshot, which follow the pages of the default database in the order
+//! of their IDs.
 //!
-//! Each tenant begins with a chunk of kind 6, which is followed by its pages:
+//! Each named database begins with a chunk of kind 6, which is followed by its pages:
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 2 | format version 1, and kind 6 |
-//! | 2 | 4 | number of tenants after this one |
+//! | 2 | 4 | number of named databases after this one |
 //! | 6 | 1 | 0: all pages follow; 1: none, as the receiver has them; 2: offers are awaited |
 //! | 7 | 8 | ID |
-//! | 15 | 16 | term and index of the tenant's last entry |
+//! | 15 | 16 | term and index of the named database's last entry |
 //! | 31 | 8 | checksum |
 //! | 39 | 4 | number of pages |
 //! | 43 | n | the mode's metadata |
 //! | end | 8 | xxh3 |
 //!
-//! A receiver that has intact tenants puts them in front of its first offer of pages: the byte 2,
-//! their number in 4 bytes, and for each the xxh3 of its description from offset 7 on.
+//! A receiver that has intact named databases puts them in front of its first offer of pages: the
+//! byte 2, their number in 4 bytes, and for each the xxh3 of its description from offset 7 on.
 //!
-//! That list also has the xxh3 of the ID of each tenant whose pages the receiver can offer. Earlier
-//! releases neither send nor recognize those, and so keep exchanging whole tenants. An offer of a
-//! tenant's pages begins with the byte 3 and the ID, because it can arrive after the sender has
-//! moved on. Offers cost a round trip, so a tenant that fits in one chunk gets none.
+//! That list also has the xxh3 of the ID of each named database whose pages the receiver can offer.
+//! Earlier releases neither send nor recognize those, and so keep exchanging whole named databases.
+//! An offer of a named database's pages begins with the byte 3 and the ID, because it can arrive
+//! after the sender has moved on. Offers cost a round trip, so a named database that fits in one
+//! chunk gets none.
 
 use crate::local_pages::LocalPages;
 use crate::page_sender::PageSender;
@@ -38,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The first bytes of the list of tenants, and of an offer of one tenant's pages.
+/// The first bytes of the list of named databases, and of an offer of one named database's pages.
 const OFFER: u8 = 2;
 const PAGE_OFFER: u8 = 3;
 
@@ -68,23 +69,23 @@ fn hash_of_id(id: DatabaseId) -> u64 {
     xxh3_64(&id.0.to_le_bytes())
 }
 
-/// The progress of sending the tenants.
-pub(crate) struct TenantSender {
+/// The progress of sending the named databases.
+pub(crate) struct NamedSender {
     pins: TenantPins,
     page_size: PageSize,
     offered: BTreeSet<u64>,
-    /// Whether each tenant that has been described was omitted. A resumed transfer must number its
-    /// chunks as before, whatever the receiver offers then.
+    /// Whether each named database that has been described was omitted. A resumed transfer must
+    /// number its chunks as before, whatever the receiver offers then.
     omitted: BTreeMap<DatabaseId, bool>,
-    /// The tenant that was described last, and the number of tenants up to it.
+    /// The named database that was described last, and the number of named databases up to it.
     last: Option<DatabaseId>,
     described: usize,
-    /// The pages of that tenant, as far as they are sent.
+    /// The pages of that named database, as far as they are sent.
     pages: PageSender,
     pin: Option<Arc<Pin>>,
 }
 
-impl TenantSender {
+impl NamedSender {
     pub(crate) fn new(pins: TenantPins, page_size: PageSize) -> Self {
         Self {
             pins,
@@ -106,7 +107,8 @@ impl TenantSender {
         self.pages.awaits_offer()
     }
 
-    /// Takes what concerns tenants from an offer, and returns any offer for the default database.
+    /// Takes what concerns named databases from an offer, and returns any offer for the default
+    /// database.
     pub(crate) fn take_offer<'a>(
         &mut self,
         offer: &'a [u8],
@@ -117,14 +119,14 @@ impl TenantSender {
         };
         let (id, pages) = rest
             .split_first_chunk()
-            .ok_or_else(|| damaged("a tenant's offer is truncated"))?;
+            .ok_or_else(|| damaged("a named database's offer is truncated"))?;
         if self.last == Some(DatabaseId(u64::from_le_bytes(*id))) {
             self.pages.take_offer(pages)?;
         }
         Ok(None)
     }
 
-    /// Takes the list of tenants from the front of an offer, and returns the rest.
+    /// Takes the list of named databases from the front of an offer, and returns the rest.
     fn take_list<'a>(&mut self, offer: &'a [u8]) -> Result<&'a [u8], ReplicaError> {
         let [OFFER, rest @ ..] = offer else {
             return Ok(offer);
@@ -132,13 +134,14 @@ impl TenantSender {
         let split = rest.split_first_chunk().and_then(|(count, rest)| {
             rest.split_at_checked((u32::from_le_bytes(*count) as usize).checked_mul(8)?)
         });
-        let (hashes, pages) = split.ok_or_else(|| damaged("the offer of tenants is truncated"))?;
+        let (hashes, pages) =
+            split.ok_or_else(|| damaged("the offer of named databases is truncated"))?;
         let hashes = hashes.as_chunks().0.iter();
         self.offered = hashes.map(|hash| u64::from_le_bytes(*hash)).collect();
         Ok(pages)
     }
 
-    /// Returns to the first tenant.
+    /// Returns to the first named database.
     pub(crate) fn rewind(&mut self) {
         self.offered.clear();
         (self.last, self.described, self.pin) = (None, 0, None);
@@ -167,7 +170,7 @@ impl TenantSender {
         self.pages.restart(pages, follows == CHANGED_PAGES);
         self.described += 1;
         let left = u32::try_from(self.pins.count() - self.described);
-        let mut out = chunk::begin_tenant();
+        let mut out = chunk::begin_named();
         out.put_u32_le(left.expect("the catalog has fewer than 2^32 rows"));
         out.put_u8(follows);
         out.put_slice(&description);
@@ -183,29 +186,30 @@ impl TenantSender {
     }
 }
 
-/// The progress of receiving the tenants.
+/// The progress of receiving the named databases.
 #[derive(Default)]
-pub(crate) struct TenantReceiver {
-    /// The tenant whose pages are arriving.
+pub(crate) struct NamedReceiver {
+    /// The named database whose pages are arriving.
     pub(crate) current: Option<Installer>,
     /// Its ID, if the sender awaits offers.
     awaited: Option<DatabaseId>,
     /// The pages that this node has of it. The mutex exists only to make the sink `Sync`.
     pub(crate) local_pages: Lock<Option<LocalPages>>,
-    /// Number of tenants that are still to be described, once the first has been.
+    /// Number of named databases that are still to be described, once the first has been.
     left: Option<u32>,
-    /// The list of this node's tenants, once they have been verified.
+    /// The list of this node's named databases, once they have been verified.
     intact: Option<Vec<u64>>,
     /// Whether the current sender has been told of them.
     has_offered: bool,
 }
 
-impl TenantReceiver {
+impl NamedReceiver {
     pub(crate) const fn has_begun(&self) -> bool {
         self.left.is_some()
     }
 
-    /// Verifies the pages of the current tenant, and restarts the offers for a new connection.
+    /// Verifies the pages of the current named database, and restarts the offers for a new
+    /// connection.
     pub(crate) fn resume(&mut self) -> Result<(), ReplicaError> {
         self.has_offered = false;
         if let Some(local_pages) = self.local_pages.get_mut() {
@@ -236,7 +240,7 @@ impl TenantReceiver {
         )
     }
 
-    /// Puts this node's intact tenants in front of the first offer of `pages`.
+    /// Puts this node's intact named databases in front of the first offer of `pages`.
     pub(crate) fn offer(&mut self, store: &Store, pages: Bytes) -> Bytes {
         if std::mem::replace(&mut self.has_offered, true) {
             return pages;
@@ -255,13 +259,13 @@ impl TenantReceiver {
             return pages;
         }
         let mut out = vec![OFFER];
-        out.put_u32_le(u32::try_from(intact.len()).expect("an offer has few tenants"));
+        out.put_u32_le(u32::try_from(intact.len()).expect("an offer has few named databases"));
         intact.iter().for_each(|hash| out.put_u64_le(*hash));
         out.put_slice(&pages);
         out.into()
     }
 
-    /// Completes the previous tenant, and begins the one that `body` describes.
+    /// Completes the previous named database, and begins the one that `body` describes.
     pub(crate) fn begin(
         &mut self,
         mut body: &[u8],
@@ -269,12 +273,13 @@ impl TenantReceiver {
         snapshot: &mut Installer,
     ) -> Result<(), ReplicaError> {
         let fields = body.split_off(..FIXED_BYTES);
-        let mut fields = fields.ok_or_else(|| damaged("a tenant's description is truncated"))?;
+        let mut fields =
+            fields.ok_or_else(|| damaged("a named database's description is truncated"))?;
         let (left, follows) = (fields.get_u32_le(), fields.get_u8());
         if (self.left.replace(left)).is_some_and(|before| before.checked_sub(1) != Some(left)) {
-            return Err(damaged("a tenant is missing"));
+            return Err(damaged("a named database is missing"));
         }
-        self.end_tenant(snapshot)?;
+        self.end_named(snapshot)?;
         let [id, term, index, checksum] = [(); 4].map(|()| fields.get_u64_le());
         let id = DatabaseId(id);
         let (position, checksum) = (Position { term, index }, Checksum(checksum));
@@ -313,17 +318,17 @@ impl TenantReceiver {
         Ok(())
     }
 
-    fn end_tenant(&mut self, snapshot: &mut Installer) -> Result<(), ReplicaError> {
+    fn end_named(&mut self, snapshot: &mut Installer) -> Result<(), ReplicaError> {
         (self.awaited, *self.local_pages.get_mut()) = (None, None);
         let current = self.current.take();
-        Ok(current.map_or(Ok(()), |tenant| snapshot.add_tenant(tenant))?)
+        Ok(current.map_or(Ok(()), |named| snapshot.add_tenant(named))?)
     }
 
-    /// Completes the last tenant.
+    /// Completes the last named database.
     pub(crate) fn complete(&mut self, snapshot: &mut Installer) -> Result<(), ReplicaError> {
         match self.left {
-            Some(1..) => Err(damaged("the transfer ended before the last tenant")),
-            _ => self.end_tenant(snapshot),
+            Some(1..) => Err(damaged("the transfer ended before the last named database")),
+            _ => self.end_named(snapshot),
         }
     }
 }

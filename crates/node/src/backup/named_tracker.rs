@@ -24,7 +24,7 @@ struct Record {
     /// The log index and checksum of its states, oldest first.
     states: VecDeque<(u64, u64)>,
     changes: Changes,
-    /// The first change that [`TenantTracker::take_changed`] hasn't returned.
+    /// The first change that [`NamedTracker::take_changed`] hasn't returned.
     untaken: Option<u64>,
 }
 
@@ -89,13 +89,13 @@ impl TenantObserver for Observer {
     }
 }
 
-pub(crate) struct TenantTracker {
+pub(crate) struct NamedTracker {
     store: Arc<Store>,
     observer: Arc<Observer>,
 }
 
-impl TenantTracker {
-    /// Starts tracking the tenants of `store` from their current states.
+impl NamedTracker {
+    /// Starts tracking the named databases of `store` from their current states.
     pub(crate) fn start(store: &Arc<Store>) -> Arc<Self> {
         let (store, observer) = (store.clone(), Arc::new(Observer::default()));
         store.observe_tenants(observer.clone());
@@ -157,7 +157,7 @@ impl TenantTracker {
     }
 
     /// Opens and pins a database. The entry `applied` must have been applied before this call.
-    pub(super) fn view(&self, id: DatabaseId, applied: u64) -> Result<TenantView, BackupError> {
+    pub(super) fn view(&self, id: DatabaseId, applied: u64) -> Result<NamedView, BackupError> {
         let store = self
             .store
             .database(id)
@@ -168,7 +168,7 @@ impl TenantTracker {
         let last_entry = state.index;
         // Like the default database, it then has a new TXID after any entry, such as a barrier.
         state.index = last_entry.max(applied);
-        Ok(TenantView {
+        Ok(NamedView {
             observer: self.observer.clone(),
             id,
             state,
@@ -178,7 +178,7 @@ impl TenantTracker {
 }
 
 /// The history of one named database up to a pinned state.
-pub(super) struct TenantView {
+pub(super) struct NamedView {
     observer: Arc<Observer>,
     id: DatabaseId,
     state: State,
@@ -186,7 +186,7 @@ pub(super) struct TenantView {
     last_entry: u64,
 }
 
-impl TenantView {
+impl NamedView {
     /// Returns the size of the pages that a file needs to follow the entry `from`.
     pub(super) fn bytes_since(&self, from: Option<u64>) -> u64 {
         let (state, changed) = self.since(from);
@@ -195,7 +195,7 @@ impl TenantView {
     }
 }
 
-impl History for TenantView {
+impl History for NamedView {
     fn since(&self, from: Option<u64>) -> (State, Option<RoaringBitmap>) {
         let changed = from.and_then(|from| match from >= self.last_entry {
             true => Some(RoaringBitmap::new()),

@@ -30,7 +30,7 @@ pub(crate) struct Endpoints {
 }
 
 /// The thread's ends of the channels to the application.
-pub(crate) struct Host {
+pub(crate) struct NodeThread {
     pub(crate) lifecycle: watch::Sender<Result<Arc<Backend>>>,
     pub(crate) started: Option<oneshot::Sender<Endpoints>>,
     /// Closed to request a shutdown.
@@ -45,7 +45,7 @@ fn describe(failure: &Failure) -> String {
     }
 }
 
-impl Host {
+impl NodeThread {
     /// Runs a node without client protocols, and blocks until it has stopped.
     pub(crate) fn run_node(&mut self, options: NodeOptions) -> Result<()> {
         let runtime = |name: &str, threads| {

@@ -1,17 +1,17 @@
-//! What the upload loops of the default database and of the further ones share.
+//! What the upload loops of the default database and of the named ones share.
 
 use crate::backup::status::Progress;
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::{Notify, SetOnce};
 
 #[derive(Default)]
-pub(in crate::backup) struct Further {
+pub(in crate::backup) struct NamedUploads {
     pub(super) started: SetOnce<()>,
     progress: Mutex<Progress>,
     changed: Notify,
 }
 
-impl Further {
+impl NamedUploads {
     /// Lets the uploads begin, once the default database's chain belongs to this cluster.
     pub(in crate::backup) fn start(&self) {
         // An error means that they have begun.

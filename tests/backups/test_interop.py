@@ -247,7 +247,7 @@ second_writer(fixture)
 following()
 directory_of_databases()
 if not SERVERS:
-    raise SystemExit  # `cargo xtask replicas --local` installs no emulators.
+    raise SystemExit  # `cargo xtask backups --local` installs no emulators.
 with s3() as replica:
     Fixture("s3", replica).run_interop()
     cluster(replica["url"].replace("/app?", "/cluster?"))
