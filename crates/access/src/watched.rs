@@ -8,9 +8,10 @@
 //! [`current`](Watched::current) or [`latest`](Watched::latest), which don't block its thread.
 
 use crate::AccessError;
+use sqlrep_env::Lock;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
@@ -35,9 +36,9 @@ struct Inner<T> {
     files: Vec<PathBuf>,
     build: Builder<T>,
     /// It stays locked while the files are read.
-    state: Mutex<State<T>>,
+    state: Lock<State<T>>,
     /// A copy of the state's value.
-    latest: Mutex<Arc<T>>,
+    latest: Lock<Arc<T>>,
     is_checking: AtomicBool,
 }
 
@@ -79,8 +80,8 @@ impl<T> Watched<T> {
         Ok(Self(Arc::new(Inner {
             files,
             build: Box::new(build),
-            latest: Mutex::new(state.value.clone()),
-            state: Mutex::new(state),
+            latest: Lock::new(state.value.clone()),
+            state: Lock::new(state),
             is_checking: AtomicBool::new(false),
         })))
     }
@@ -137,21 +138,16 @@ impl<T> Watched<T> {
 
 impl<T> Inner<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        // Poisoning is harmless: a reload that panics hasn't modified the state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn latest(&self) -> MutexGuard<'_, Arc<T>> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock()
     }
 
     /// Returns the cached value, unless a check is due or in progress.
     fn cached(&self) -> Option<Arc<T>> {
-        let state = match self.state.try_lock() {
-            Ok(state) => state,
-            Err(TryLockError::Poisoned(state)) => state.into_inner(),
-            Err(TryLockError::WouldBlock) => return None,
-        };
+        let state = self.state.try_lock()?;
         (state.checked_at.elapsed() < CHECK_INTERVAL).then(|| state.value.clone())
     }
 
@@ -222,9 +218,9 @@ mod tests {
     async fn latest_value_does_not_wait_for_a_file_that_hangs() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (contents, reads) = std::sync::mpsc::channel();
-        let reads = Mutex::new(reads);
+        let reads = Lock::new(reads);
         contents.send(1).unwrap();
-        let read = move || Ok(reads.lock().unwrap().recv().unwrap());
+        let read = move || Ok(reads.lock().recv().unwrap());
         let watched = Watched::new([file.path()], read).unwrap();
         std::fs::write(file.path(), "changed").unwrap();
         tokio::time::advance(CHECK_INTERVAL).await;

@@ -14,11 +14,12 @@ use object_store::client::{
 };
 use sqlrep_access::http::{Client, Dialer, LinkLocal, Proxies, RequestError};
 use sqlrep_access::{AccessError, Connector};
+use sqlrep_env::Lock;
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -74,7 +75,7 @@ impl Https {
     pub(crate) fn client(&self) -> HttpClient {
         HttpClient::new(Service(Arc::new(Pool {
             dialer: self.0.clone(),
-            client: Mutex::default(),
+            client: Lock::default(),
         })))
     }
 }
@@ -82,12 +83,12 @@ impl Https {
 #[derive(Debug)]
 struct Pool {
     dialer: Dialer,
-    client: Mutex<Option<Arc<Client<MeteredBody>>>>,
+    client: Lock<Option<Arc<Client<MeteredBody>>>>,
 }
 
 impl Pool {
     fn client(&self) -> Arc<Client<MeteredBody>> {
-        let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut client = self.client.lock();
         let create = || Arc::new(Client::new(self.dialer.clone()));
         client.get_or_insert_with(create).clone()
     }
@@ -95,7 +96,7 @@ impl Pool {
     /// Makes later requests use new connections. Whatever has silenced one connection, such as the
     /// failover of a NAT gateway, has probably silenced the idle ones too.
     fn discard(&self) {
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.client.lock() = None;
     }
 }
 

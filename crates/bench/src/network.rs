@@ -11,11 +11,12 @@
 //! chunk up to 1 ms late. All connections of a relay share its bandwidth in each direction.
 
 use crate::BenchError;
+use sqlrep_env::Lock;
 use sqlrep_launcher::free_addresses;
 use std::net::TcpListener;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -134,14 +135,14 @@ impl Drop for Relays {
 /// One direction of a relay, which transmits one chunk at a time.
 struct Wire {
     bandwidth: Arc<AtomicU64>,
-    busy_until: Mutex<Instant>,
+    busy_until: Lock<Instant>,
 }
 
 impl Wire {
     fn new(bandwidth: Arc<AtomicU64>) -> Self {
         Self {
             bandwidth,
-            busy_until: Mutex::new(Instant::now()),
+            busy_until: Lock::new(Instant::now()),
         }
     }
 
@@ -152,10 +153,7 @@ impl Wire {
         let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(bandwidth) else {
             return due;
         };
-        let mut busy_until = self
-            .busy_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut busy_until = self.busy_until.lock();
         *busy_until = due.max(*busy_until) + Duration::from_nanos(nanos);
         *busy_until
     }

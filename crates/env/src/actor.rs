@@ -7,9 +7,10 @@
 //!
 //! Invariant 2: the state is dropped on the worker after the last job, never on a caller's thread.
 
+use crate::lock::Lock;
 use crate::{Executor, Turn, Wake, Worker};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 type Job<S> = Box<dyn FnOnce(&mut S) + Send>;
 
@@ -31,14 +32,13 @@ struct Queue<S> {
 }
 
 struct Shared<S> {
-    queue: Mutex<Queue<S>>,
+    queue: Lock<Queue<S>>,
     jobs_max: usize,
 }
 
 impl<S> Shared<S> {
     fn queue(&self) -> MutexGuard<'_, Queue<S>> {
-        // Poisoning can be ignored, because no code that can panic runs under this lock.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 
@@ -59,7 +59,7 @@ impl<S: Send + 'static> Actor<S> {
             is_closed: false,
         };
         let shared = Arc::new(Shared {
-            queue: Mutex::new(queue),
+            queue: Lock::new(queue),
             jobs_max,
         });
         let owner = Owner {

@@ -1,7 +1,8 @@
 //! An executor that runs the turns of many workers on a few threads.
 
+use crate::lock::Lock;
 use crate::{Executor, Pool, Turn, Wake, Worker};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Runs workers on a fixed number of another executor's workers, so that an idle worker has no
 /// thread. The workers must not return [`Turn::After`], which an [`Actor`](crate::Actor) never
@@ -29,15 +30,10 @@ struct State {
 #[derive(Clone)]
 struct Slot {
     pool: Arc<Pool>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Lock<State>>,
 }
 
 impl Slot {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning can be ignored, because no turn runs under this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn queue_turn(&self) {
         let slot = self.clone();
         let queued = self.pool.send(move || slot.turn());
@@ -46,7 +42,7 @@ impl Slot {
 
     fn turn(&self) {
         let mut worker = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.is_woken = false;
             state.worker.take().expect("turns never overlap")
         };
@@ -56,7 +52,7 @@ impl Slot {
             Turn::After(_) => unreachable!("a pooled worker has no timer"),
             Turn::Stop => return,
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.worker = Some(worker);
         state.is_scheduled = state.is_woken || !is_idle;
         if state.is_scheduled {
@@ -68,7 +64,7 @@ impl Slot {
 
 impl Wake for Slot {
     fn wake(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_woken = true;
         if !std::mem::replace(&mut state.is_scheduled, true) {
             drop(state);
@@ -86,7 +82,7 @@ impl Executor for PooledExecutor {
         };
         Arc::new(Slot {
             pool: self.0.clone(),
-            state: Arc::new(Mutex::new(state)),
+            state: Arc::new(Lock::new(state)),
         })
     }
 }

@@ -5,8 +5,9 @@
     reason = "this module wraps these calls for the whole workspace"
 )]
 
+use crate::lock::Lock;
 use crate::{Clock, Entropy, Executor, Moment, Turn, UnixMillis, Wake, Worker};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The system's clocks. Monotonic time is measured from [`start`](Self::start).
@@ -75,13 +76,13 @@ pub struct ThreadExecutor;
 /// handles the wake.
 #[derive(Default)]
 struct WakeSignal {
-    pending: Mutex<bool>,
+    pending: Lock<bool>,
     condvar: Condvar,
 }
 
 impl Wake for WakeSignal {
     fn wake(&self) {
-        *self.pending.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.pending.lock() = true;
         self.condvar.notify_one();
     }
 }
@@ -89,7 +90,7 @@ impl Wake for WakeSignal {
 impl WakeSignal {
     /// Waits for a wake, or until `limit` has elapsed.
     fn wait(&self, limit: Option<Duration>) {
-        let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let pending = self.pending.lock();
         let mut pending = match limit {
             None => self
                 .condvar

@@ -4,9 +4,10 @@
 //! [`SimulatedExecutor`] runs each turn as an event in simulated time, so that a whole cluster can
 //! run in one process.
 
+use crate::lock::Lock;
 use crate::{Clock, Entropy, Executor, Moment, Turn, UnixMillis, Wake, Worker};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The time source of a simulation, such as a paused tokio runtime or the simulator's event queue.
@@ -129,7 +130,7 @@ struct Scheduled {
     name: &'static str,
     timer: Arc<dyn Timer>,
     cost: Cost,
-    state: Mutex<Schedule>,
+    state: Lock<Schedule>,
 }
 
 /// Invariant: at most one scheduled event is valid at a time, and `generation` identifies it. An
@@ -157,7 +158,7 @@ impl Executor for SimulatedExecutor {
             name,
             timer,
             cost,
-            state: Mutex::new(state),
+            state: Lock::new(state),
         })))
     }
 }
@@ -166,7 +167,7 @@ struct SimulatedWake(Arc<Scheduled>);
 
 impl Wake for SimulatedWake {
     fn wake(&self) {
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.state.lock();
         if state.running {
             state.pending = true;
         } else if !state.scheduled && state.worker.is_some() {
@@ -188,7 +189,7 @@ impl Scheduled {
 
     fn event(this: &Arc<Self>, generation: u64) {
         let worker = {
-            let mut state = this.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = this.state.lock();
             if state.generation != generation {
                 return;
             }
@@ -199,7 +200,7 @@ impl Scheduled {
         };
         let Some(mut worker) = worker else { return };
         let turn = worker.turn();
-        let mut state = this.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = this.state.lock();
         state.running = false;
         if turn == Turn::Stop {
             return;
@@ -226,7 +227,7 @@ mod tests {
 
     /// A minimal timer: a sorted list of events that the test runs explicitly.
     #[derive(Default)]
-    struct EventQueue(Mutex<QueueState>);
+    struct EventQueue(Lock<QueueState>);
 
     /// The current time, the number of events scheduled so far, and the pending events by time and
     /// order.
@@ -234,10 +235,10 @@ mod tests {
 
     impl Timer for EventQueue {
         fn now(&self) -> Duration {
-            self.0.lock().unwrap().0
+            self.0.lock().0
         }
         fn after(&self, delay: Duration, event: Event) {
-            let mut queue = self.0.lock().unwrap();
+            let mut queue = self.0.lock();
             queue.1 += 1;
             let key = (queue.0 + delay, queue.1);
             queue.2.insert(key, event);
@@ -249,7 +250,7 @@ mod tests {
             let mut times = Vec::new();
             loop {
                 let event = {
-                    let mut queue = self.0.lock().unwrap();
+                    let mut queue = self.0.lock();
                     let Some((key, event)) = queue.2.pop_first() else {
                         return times;
                     };
@@ -266,15 +267,15 @@ mod tests {
     fn requests_are_batched_during_a_slow_turn() {
         let queue = Arc::new(EventQueue::default());
         let env = Env::simulated(1, queue.clone(), |_| Duration::from_millis(4));
-        let batches = Arc::new(Mutex::new(Vec::new()));
+        let batches = Arc::new(Lock::new(Vec::new()));
         let actor = Actor::start(&*env.executor, "slow", 64, batches.clone());
         for number in 0..3 {
             actor
-                .send(move |batches| batches.lock().unwrap().push(number))
+                .send(move |batches| batches.lock().push(number))
                 .unwrap();
         }
         assert!(
-            batches.lock().unwrap().is_empty(),
+            batches.lock().is_empty(),
             "a turn runs only after its cost has elapsed"
         );
         assert_eq!(
@@ -282,16 +283,16 @@ mod tests {
             [Duration::from_millis(4)],
             "three wakes are coalesced into one turn"
         );
-        assert_eq!(*batches.lock().unwrap(), [0, 1, 2]);
+        assert_eq!(*batches.lock(), [0, 1, 2]);
     }
 
     #[test]
     fn a_wake_ends_a_pause_and_cancels_its_event() {
-        struct Pausing(Arc<Mutex<u32>>);
+        struct Pausing(Arc<Lock<u32>>);
         impl Worker for Pausing {
             fn turn(&mut self) -> Turn {
-                *self.0.lock().unwrap() += 1;
-                if *self.0.lock().unwrap() == 1 {
+                *self.0.lock() += 1;
+                if *self.0.lock() == 1 {
                     Turn::After(Duration::from_secs(1))
                 } else {
                     Turn::Idle
@@ -300,14 +301,14 @@ mod tests {
         }
         let queue = Arc::new(EventQueue::default());
         let executor = SimulatedExecutor::new(queue.clone(), |_| Duration::ZERO);
-        let turns = Arc::new(Mutex::new(0));
+        let turns = Arc::new(Lock::new(0));
         let wake = executor.start("pausing", Box::new(Pausing(turns.clone())));
         wake.wake();
         let timer: &dyn Timer = &*queue;
         let again = wake.clone();
         timer.after(Duration::from_millis(10), Box::new(move || again.wake()));
         queue.run();
-        assert_eq!(*turns.lock().unwrap(), 2);
+        assert_eq!(*turns.lock(), 2);
     }
 
     #[test]

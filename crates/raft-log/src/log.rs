@@ -9,10 +9,10 @@ use crate::writer::Writer;
 use crate::{LogError, LogIdentity, Options, Stats};
 use sqlrep_core::{Done, Entry, EntryId, LogIndex, LogState, LogStore, StorageError, Vote};
 use sqlrep_disk::Disk;
-use sqlrep_env::{Env, Latency, LatencyCounts, Wake};
+use sqlrep_env::{Env, Latency, LatencyCounts, Lock, Wake};
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 /// Maximum number of reads queued for the reader. Beyond this, a caller reads on its own thread.
 const READS_MAX: usize = 1024;
@@ -22,9 +22,9 @@ type Closed = Box<dyn FnOnce() + Send>;
 
 /// The state shared between callers and workers.
 pub(crate) struct Shared {
-    buffer: Mutex<LogBuffer>,
+    buffer: Lock<LogBuffer>,
     wakes: OnceLock<Wakes>,
-    closing: Mutex<Closing>,
+    closing: Lock<Closing>,
     /// Latency histogram of batch syncs.
     pub(crate) syncs: Latency,
 }
@@ -45,9 +45,7 @@ struct Wakes {
 
 impl Shared {
     pub(crate) fn buffer(&self) -> MutexGuard<'_, LogBuffer> {
-        // Poisoning is harmless: only the check for gaps panics under this lock, and it does so
-        // before changing anything.
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 
     fn wake(&self, which: impl FnOnce(&Wakes) -> &Arc<dyn Wake>) {
@@ -81,7 +79,7 @@ impl Shared {
     }
 
     fn closing(&self) -> MutexGuard<'_, Closing> {
-        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.closing.lock()
     }
 
     /// Records that the writer has stopped, and wakes the other workers so that they stop too.
@@ -132,9 +130,9 @@ impl RaftLog {
         let recovered = recover(&*disk, identity, &options)?;
         let (buffer, end, votes) = LogBuffer::new(options, recovered);
         let shared = Arc::new(Shared {
-            buffer: Mutex::new(buffer),
+            buffer: Lock::new(buffer),
             wakes: OnceLock::new(),
-            closing: Mutex::new(Closing {
+            closing: Lock::new(Closing {
                 writing: 2,
                 closed: None,
             }),

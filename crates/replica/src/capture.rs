@@ -6,13 +6,13 @@
 
 use crate::EntryEvents;
 use sqlrep_changes::{GapReason, Item};
-use sqlrep_env::UnixMillis;
+use sqlrep_env::{Lock, UnixMillis};
 use sqlrep_row_diff::{Page, Pages, ReadError, RowDiffError, RowDiffer, is_logically_equal};
 use sqlrep_store::{Installer, PageCount, PageNumber, Store, StoreError, Version};
 use sqlrep_vfs::{Commit, CommitObserver};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Maximum size of one transaction's changes, as [`RowDiffer::diff_encoded`] counts it. In
 /// statement mode, this limit and the next one must be the same on all nodes.
@@ -23,12 +23,12 @@ pub const ENTRY_EVENT_BYTES_MAX: usize = 128 << 20;
 
 /// Collects the events of the commits that make up one log entry.
 #[derive(Default)]
-pub struct ChangeCapture(Mutex<Collector>);
+pub struct ChangeCapture(Lock<Collector>);
 
 /// What captures have learned about the layout of a database. Clones share it. It saves page reads
 /// and never affects an event, so it may outlive commits that were aborted.
 #[derive(Clone, Debug, Default)]
-pub struct CaptureCache(Arc<Mutex<RowDiffer>>);
+pub struct CaptureCache(Arc<Lock<RowDiffer>>);
 
 /// The events of the commits since the last call of [`ChangeCapture::take`].
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ impl Collector {
     fn inspect(&mut self, before: &dyn Pages, after: &dyn Pages, written: &[u32]) {
         let bytes_left = self.entry_bytes_max.saturating_sub(self.bytes);
         let bytes_max = bytes_left.min(self.transaction_bytes_max);
-        let mut differ = self.cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut differ = self.cache.0.lock();
         differ.set_memory_limit(self.memory_max.map(|max| max.saturating_sub(self.memory)));
         // Replicating and storing events takes twice as many copies as finding them.
         let room =
@@ -150,22 +150,18 @@ impl ChangeCapture {
     /// Creates a capture that has no events yet, and uses `cache`.
     #[must_use]
     pub fn with_cache(cache: CaptureCache) -> Self {
-        Self(Mutex::new(Collector {
+        Self(Lock::new(Collector {
             cache,
             ..Collector::default()
         }))
-    }
-
-    fn collector(&self) -> MutexGuard<'_, Collector> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Selects the events that later commits have under `rules`. In statement mode, nodes of
     /// different releases capture the same entry, and must agree on its events.
     #[doc(hidden)]
     pub fn set_rules(&self, rules: sqlrep_sql::Rules) {
-        let collector = self.collector();
-        let mut differ = (collector.cache.0.lock()).unwrap_or_else(PoisonError::into_inner);
+        let collector = self.0.lock();
+        let mut differ = collector.cache.0.lock();
         differ.set_legacy(rules <= sqlrep_sql::Rules::V7);
     }
 
@@ -174,7 +170,7 @@ impl ChangeCapture {
     /// the transaction wrote.
     pub fn capture_newest(&self, store: &Store, base: (Version, PageCount), written: &[u32]) {
         let (before, after) = (StorePages(store, base), StorePages(store, store.newest()));
-        let mut collector = self.collector();
+        let mut collector = self.0.lock();
         collector.inspect(&before, &after, written);
         collector.confirm();
     }
@@ -183,13 +179,13 @@ impl ChangeCapture {
     /// events to half of it. In statement mode, the limit must come from the entry.
     #[doc(hidden)]
     pub fn set_memory_limit(&self, bytes_max: Option<u64>) {
-        self.collector().memory_max = bytes_max.and_then(|bytes| bytes.try_into().ok());
+        self.0.lock().memory_max = bytes_max.and_then(|bytes| bytes.try_into().ok());
     }
 
     /// Returns the events since the last call, and starts the next entry.
     #[must_use]
     pub fn take(&self) -> Captured {
-        let mut collector = self.collector();
+        let mut collector = self.0.lock();
         (collector.bytes, collector.memory) = (0, 0);
         std::mem::take(&mut collector.captured)
     }
@@ -198,12 +194,13 @@ impl ChangeCapture {
 impl CommitObserver for ChangeCapture {
     fn inspect(&self, commit: &Commit<'_>) {
         let before = StorePages(commit.store(), commit.base());
-        self.collector()
+        self.0
+            .lock()
             .inspect(&before, &CommitPages(commit), &commit.written());
     }
 
     fn confirm(&self) {
-        self.collector().confirm();
+        self.0.lock().confirm();
     }
 }
 
@@ -296,7 +293,7 @@ mod tests {
     fn a_transaction_above_a_limit_is_a_gap_and_still_commits() {
         let store = Store::open(Options::new(Arc::new(SimulatedDisk::new(1)))).unwrap();
         let mut writer = Writer::open(&store, &Env::inline(1), &SqlSettings::default()).unwrap();
-        let capture = Arc::new(ChangeCapture(Mutex::new(Collector {
+        let capture = Arc::new(ChangeCapture(Lock::new(Collector {
             transaction_bytes_max: 10_000,
             entry_bytes_max: 15_000,
             ..Collector::default()

@@ -14,10 +14,10 @@
 use bytes::Bytes;
 use sqlrep_changes::{EntryChanges, Item};
 use sqlrep_core::DatabaseId;
-use sqlrep_env::UnixMillis;
+use sqlrep_env::{Lock, UnixMillis};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const PREFIX: u8 = u8::MAX;
 
@@ -122,7 +122,7 @@ pub(crate) struct Feed {
     /// The cluster setting. It differs from the applied state only while the entry that changes it
     /// is being applied.
     is_on: AtomicBool,
-    deferred: Mutex<Deferred>,
+    deferred: Lock<Deferred>,
 }
 
 /// The events of finished entries that the sink can't receive before those of earlier entries.
@@ -144,18 +144,14 @@ impl Feed {
     /// Adopts the setting of a state that this node didn't reach by applying entries.
     pub(crate) fn resume(&self, index: u64, since: Option<u64>) {
         self.set_on(since.is_some());
-        *self.deferred() = Deferred::default();
+        *self.deferred.lock() = Deferred::default();
         self.notify(|sink| sink.resume(index, since));
-    }
-
-    fn deferred(&self) -> MutexGuard<'_, Deferred> {
-        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps the events of a database until their entry is reported.
     pub(crate) fn defer(&self, index: u64, database: DatabaseId, events: EntryEvents) {
         if self.is_on() && !events.is_empty() {
-            let mut deferred = self.deferred();
+            let mut deferred = self.deferred.lock();
             deferred.bytes += events.bytes();
             let failed = deferred.entries.insert(index, (database, events));
             deferred.bytes -= failed.map_or(0, |(_, events)| events.bytes());
@@ -163,11 +159,11 @@ impl Feed {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        self.deferred().bytes < DEFERRED_BYTES_MAX
+        self.deferred.lock().bytes < DEFERRED_BYTES_MAX
     }
 
     fn take_deferred(&self, index: u64) -> Option<(DatabaseId, EntryEvents)> {
-        let mut deferred = self.deferred();
+        let mut deferred = self.deferred.lock();
         let (database, events) = deferred.entries.remove(&index)?;
         deferred.bytes -= events.bytes();
         Some((database, events))

@@ -14,11 +14,11 @@
 
 use crate::named_readers::{NamedReaders, with_reader};
 use crate::{LocalReader, Replica, ReplicaError};
-use sqlrep_env::{Clock, Moment};
+use sqlrep_env::{Clock, Lock, Moment};
 use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, SqlSettings};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -95,7 +95,7 @@ impl ShortQueries {
 pub(crate) struct InlineReaders {
     pub(crate) short: Arc<ShortQueries>,
     /// Each connection is opened on first use.
-    readers: Vec<Mutex<LocalReader>>,
+    readers: Vec<Lock<LocalReader>>,
 }
 
 impl InlineReaders {
@@ -105,7 +105,7 @@ impl InlineReaders {
         } else {
             0
         };
-        let reader = |_| Mutex::new(replica.reader(settings));
+        let reader = |_| Lock::new(replica.reader(settings));
         Self {
             short: Arc::new(ShortQueries::new(replica.env().clock.clone())),
             readers: (0..readers).map(reader).collect(),
@@ -114,7 +114,7 @@ impl InlineReaders {
 
     pub(crate) fn close(&self) {
         for reader in &self.readers {
-            let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reader = reader.lock();
             reader.close();
         }
     }
@@ -127,12 +127,7 @@ impl InlineReaders {
         let readers = &self.readers[..self.readers.len().min(concurrency_max)];
         let mut indexes = std::iter::once(LAST.get()).chain(0..readers.len());
         indexes.find_map(|index| {
-            let reader = match readers.get(index)?.try_lock() {
-                Ok(reader) => reader,
-                // A poisoned lock is harmless: the reader reopens its connection.
-                Err(TryLockError::Poisoned(reader)) => reader.into_inner(),
-                Err(TryLockError::WouldBlock) => return None,
-            };
+            let reader = readers.get(index)?.try_lock()?;
             LAST.set(index);
             Some(reader)
         })

@@ -2,11 +2,11 @@
 
 use crate::{ChangeSink, Replica};
 use sqlrep_changes::{EntryChanges, Event, Item, Transaction};
+use sqlrep_env::Lock;
 use sqlrep_row_diff::replay::Model;
 use sqlrep_vfs::{Connection, Kind};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// What a [`MemoryChangeSink`] has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,49 +67,45 @@ impl RecordedChanges {
 /// Keeps all events in memory, and models the loss of unsynced events in a crash.
 #[derive(Debug, Default)]
 pub struct MemoryChangeSink {
-    written: Mutex<RecordedChanges>,
-    synced: Mutex<RecordedChanges>,
-}
-
-fn lock(recorded: &Mutex<RecordedChanges>) -> MutexGuard<'_, RecordedChanges> {
-    recorded.lock().unwrap_or_else(PoisonError::into_inner)
+    written: Lock<RecordedChanges>,
+    synced: Lock<RecordedChanges>,
 }
 
 impl MemoryChangeSink {
     /// Returns everything that the sink has received.
     #[must_use]
     pub fn recorded(&self) -> RecordedChanges {
-        lock(&self.written).clone()
+        self.written.lock().clone()
     }
 
     /// Returns a sink that has only what was synced.
     #[must_use]
     pub fn crashed(&self) -> Self {
-        let synced = lock(&self.synced);
+        let synced = self.synced.lock();
         Self {
-            written: Mutex::new(synced.clone()),
-            synced: Mutex::new(synced.clone()),
+            written: Lock::new(synced.clone()),
+            synced: Lock::new(synced.clone()),
         }
     }
 }
 
 impl ChangeSink for MemoryChangeSink {
     fn resume(&self, _: u64, since: Option<u64>) {
-        lock(&self.written).since = since;
+        self.written.lock().since = since;
     }
 
     fn before_install(&self, _: u64) {}
 
     fn turn_on(&self, index: u64) {
-        lock(&self.written).since = Some(index);
+        self.written.lock().since = Some(index);
     }
 
     fn turn_off(&self, _: u64) {
-        lock(&self.written).since = None;
+        self.written.lock().since = None;
     }
 
     fn append(&self, changes: EntryChanges) {
-        let mut written = lock(&self.written);
+        let mut written = self.written.lock();
         let earlier = written.entries.insert(changes.index, changes.clone());
         assert!(
             earlier.is_none_or(|earlier| earlier == changes),
@@ -120,6 +116,6 @@ impl ChangeSink for MemoryChangeSink {
     fn skip(&self, _: u64) {}
 
     fn sync(&self) {
-        *lock(&self.synced) = self.recorded();
+        *self.synced.lock() = self.recorded();
     }
 }

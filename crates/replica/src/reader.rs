@@ -7,12 +7,12 @@
 
 use crate::ReplicaError;
 use crate::reader_settings::ReaderSettings;
-use sqlrep_env::Env;
+use sqlrep_env::{Env, Lock};
 use sqlrep_sql::{Functions, ReadLimits, Reader, Reply, Request, SqlFailure, SqlSettings};
 use sqlrep_store::Store;
 use sqlrep_vfs::MemoryPool;
 use sqlrep_vfs::rusqlite::InterruptHandle;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// Reads the newest applied state, on the caller's thread.
 pub struct LocalReader {
@@ -33,11 +33,11 @@ struct Open {
 
 /// A handle for interrupting a reader's query from another thread.
 #[derive(Default)]
-pub(crate) struct Stop(Mutex<Option<InterruptHandle>>);
+pub(crate) struct Stop(Lock<Option<InterruptHandle>>);
 
 impl Stop {
     fn handle(&self) -> MutexGuard<'_, Option<InterruptHandle>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn interrupt(&self) {

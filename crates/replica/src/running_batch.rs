@@ -3,9 +3,9 @@
 //! A write keeps running after its client has gone, so only the writer can say what occupies it.
 
 use sqlrep_core::Cancellation;
-use sqlrep_env::Moment;
+use sqlrep_env::{Lock, Moment};
 use sqlrep_sql::Request;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 struct Batch {
     requests: Arc<Vec<Request>>,
@@ -18,24 +18,20 @@ struct Batch {
 /// The batch that the writer is running, if there is one.
 #[derive(Default)]
 pub struct RunningBatch {
-    batch: Mutex<Option<Batch>>,
+    batch: Lock<Option<Batch>>,
     /// The name of the last request whose cancellation the writer has noticed.
-    interrupted: Mutex<Option<u64>>,
+    interrupted: Lock<Option<u64>>,
 }
 
 impl RunningBatch {
     fn lock(&self) -> MutexGuard<'_, Option<Batch>> {
-        self.batch.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn interrupted(&self) -> MutexGuard<'_, Option<u64>> {
-        (self.interrupted.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.batch.lock()
     }
 
     /// Returns the name of the last request that a cancellation has stopped.
     #[must_use]
     pub fn last_interrupted(&self) -> Option<u64> {
-        *self.interrupted()
+        *self.interrupted.lock()
     }
 
     /// Records that the writer has begun to run `requests`.
@@ -73,7 +69,7 @@ impl RunningBatch {
         let current = (batch.as_ref()).and_then(|batch| batch.cancellations.get(batch.current));
         let canceled = current.filter(|current| current.is_canceled());
         canceled
-            .inspect(|canceled| *self.interrupted() = Some(canceled.name()))
+            .inspect(|canceled| *self.interrupted.lock() = Some(canceled.name()))
             .is_some()
     }
 

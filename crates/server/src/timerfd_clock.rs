@@ -11,9 +11,9 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
-use sqlrep_env::{Alarm, Clock, Moment, SystemClock, UnixMillis};
+use sqlrep_env::{Alarm, Clock, Lock, Moment, SystemClock, UnixMillis};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
@@ -27,11 +27,11 @@ pub(crate) struct TimerfdClock {
 /// Expired timers, kept for reuse. The pool never exceeds the peak number of concurrent alarms. A
 /// cancelled alarm closes its timer, so no timer in the pool is armed.
 #[derive(Default)]
-struct TimerPool(Mutex<Vec<Timer>>);
+struct TimerPool(Lock<Vec<Timer>>);
 
 impl TimerPool {
     fn timers(&self) -> MutexGuard<'_, Vec<Timer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     async fn wait(&self, time: Duration) -> io::Result<()> {

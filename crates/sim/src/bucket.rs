@@ -9,10 +9,11 @@ use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{BackupError, Content, FileId, Level, Store, StoredFile};
+use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 const FAILED_REQUEST: &str = "store requests that failed";
@@ -64,7 +65,7 @@ struct State {
 pub(crate) struct Bucket {
     world: World,
     random: Arc<Random>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Lock<State>>,
 }
 
 impl Bucket {
@@ -77,7 +78,7 @@ impl Bucket {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the store as `node` sees it.

@@ -1,10 +1,9 @@
 //! Runs the differential test for a range of seeds.
 
 use crate::seeds;
-use sqlrep_env::{Clock, SystemClock};
+use sqlrep_env::{Clock, Lock, SystemClock};
 use sqlrep_sim::DifferentialReport;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 
 const SHOWN: usize = 3;
 
@@ -22,7 +21,7 @@ struct Totals {
 /// Compares the statements of `count` seeds, starting at `first`.
 pub(crate) fn run(first: u64, count: u64) -> ExitCode {
     let clock = SystemClock::start();
-    let sum = Mutex::new(Totals::default());
+    let sum = Lock::new(Totals::default());
     seeds::each(first..first + count, |seed| {
         let report = sqlrep_sim::differential(seed);
         if count == 1 {
@@ -31,7 +30,7 @@ pub(crate) fn run(first: u64, count: u64) -> ExitCode {
         add(seed, &report, &sum);
         print_progress(&clock, &sum);
     });
-    let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let sum = sum.into_inner();
     println!(
         "{count} seeds in {:.0} s: {} statements, of which {} failed in SQLite as well",
         clock.now().0.as_secs_f64(),
@@ -55,8 +54,8 @@ fn print_requests(report: &DifferentialReport) {
     }
 }
 
-fn print_progress(clock: &SystemClock, sum: &Mutex<Totals>) {
-    let sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+fn print_progress(clock: &SystemClock, sum: &Lock<Totals>) {
+    let sum = sum.lock();
     if sum.seeds.is_multiple_of(PROGRESS) {
         let (seeds, failed) = (sum.seeds, sum.failed.len());
         let seconds = clock.now().0.as_secs_f64();
@@ -64,8 +63,8 @@ fn print_progress(clock: &SystemClock, sum: &Mutex<Totals>) {
     }
 }
 
-fn add(seed: u64, report: &DifferentialReport, sum: &Mutex<Totals>) {
-    let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+fn add(seed: u64, report: &DifferentialReport, sum: &Lock<Totals>) {
+    let mut sum = sum.lock();
     sum.seeds += 1;
     sum.statements += report.statements;
     sum.errors += report.errors;

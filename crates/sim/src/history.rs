@@ -6,8 +6,9 @@
 //! other call began.
 
 use sqlrep_core::ReadLevel;
+use sqlrep_env::Lock;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The way in which a bank transfer is executed.
@@ -165,20 +166,16 @@ impl Call {
 /// All calls, in the order in which they began.
 #[derive(Clone, Default)]
 pub(crate) struct History {
-    calls: Arc<Mutex<Vec<Call>>>,
+    calls: Arc<Lock<Vec<Call>>>,
     /// The calls whose effects were discarded by a *rewind*, which restores earlier copies of all
     /// data directories. A simulation has at most one rewind.
     abandoned: Arc<OnceLock<Range<usize>>>,
 }
 
 impl History {
-    fn calls(&self) -> MutexGuard<'_, Vec<Call>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the start of a call and returns its index.
     pub(crate) fn begin(&self, client: &str, operation: Operation, begun: Duration) -> usize {
-        let mut calls = self.calls();
+        let mut calls = self.calls.lock();
         calls.push(Call {
             client: client.to_owned(),
             operation,
@@ -190,16 +187,16 @@ impl History {
 
     /// Records the result of a call.
     pub(crate) fn end(&self, number: usize, ended: Duration, result: CallResult) {
-        self.calls()[number].ended = Some((ended, result));
+        self.calls.lock()[number].ended = Some((ended, result));
     }
 
     /// Returns a copy of all calls.
     pub(crate) fn read(&self) -> Vec<Call> {
-        self.calls().clone()
+        self.calls.lock().clone()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.calls().len()
+        self.calls.lock().len()
     }
 
     /// Records that the cluster was rewound to the point at which the history had `length` calls.
@@ -212,7 +209,7 @@ impl History {
     pub(crate) fn has_durable_write_since_rewind(&self) -> bool {
         self.abandoned.get().is_some_and(|abandoned| {
             let is_durable = |call: &Call| call.result() == Some(&CallResult::BackedUp);
-            self.calls()[abandoned.end..].iter().any(is_durable)
+            self.calls.lock()[abandoned.end..].iter().any(is_durable)
         })
     }
 

@@ -18,15 +18,15 @@ use crate::world::{QUARANTINED, World};
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
-use sqlrep_env::{Env, SimulatedEntropy, SimulatedExecutor};
+use sqlrep_env::{Env, Lock, SimulatedEntropy, SimulatedExecutor};
 use sqlrep_node::{ContinuousBackup, Net, Node, NodeError, NodeOptions, Platform, Profile};
 use sqlrep_service::monitor::ProblemKind;
 use sqlrep_service::{Admin, Role, Status};
 use sqlrep_transport_tcp::Sockets;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -111,7 +111,7 @@ pub(crate) struct Machine {
     /// The host directory for the scratch files of loads.
     scratch: PathBuf,
     commands: watch::Sender<ProcessCommand>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Lock<State>>,
 }
 
 /// A command from the simulation driver to the process.
@@ -157,7 +157,7 @@ impl Machine {
             bucket: bucket.clone(),
             scratch: host.join(name(number)),
             commands: watch::channel(ProcessCommand::Nothing).0,
-            state: Arc::new(Mutex::new(State {
+            state: Arc::new(Lock::new(State {
                 disk,
                 boots: 0,
                 phase: Phase::Off,
@@ -173,27 +173,23 @@ impl Machine {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn phase(&self) -> Phase {
-        self.state().phase.clone()
+        self.state.lock().phase.clone()
     }
 
     pub(crate) fn set_phase(&self, phase: Phase) {
-        self.state().phase = phase;
+        self.state.lock().phase = phase;
     }
 
     pub(crate) fn disk(&self) -> SimulatedDisk {
-        self.state().disk.clone()
+        self.state.lock().disk.clone()
     }
 
     /// Crashes the disk with the given data loss, leaving the state that the next process will
     /// find.
     pub(crate) fn lose(&self, loss: Loss) {
         self.disk_failed();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.disk = state.disk.crash(loss);
         state.phase = Phase::Off;
         state.status = None;
@@ -204,13 +200,13 @@ impl Machine {
     /// Replaces the disk with an empty one. The machine must be off.
     pub(crate) fn replace_disk(&self) {
         let seed = self.world.seed * 10 + self.number;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.disk, state.is_disk_in_use) = (SimulatedDisk::new(!seed), false);
     }
 
     /// Copies the data directory of a machine that is off.
     pub(crate) fn copy_disk(&self) -> DiskCopy {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let disk = state.disk.crash(Loss::Nothing);
         state.disk = state.disk.crash(Loss::Nothing);
         let corrupt_generation = state.corrupt_generation;
@@ -222,7 +218,7 @@ impl Machine {
 
     /// Replaces the data directory with an earlier copy. The machine must be off.
     pub(crate) fn rewind(&self, copy: DiskCopy) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.disk, state.corrupt_generation) = (copy.disk, copy.corrupt_generation);
     }
 
@@ -231,11 +227,11 @@ impl Machine {
         if std::mem::replace(&mut *self.hang.lock(), hang) != hang {
             self.note(format_args!("has a disk that hangs: {hang:?}"));
         }
-        self.state().reports_hang = false;
+        self.state.lock().reports_hang = false;
     }
 
     pub(crate) fn reports_hang(&self) -> bool {
-        self.state().reports_hang
+        self.state.lock().reports_hang
     }
 
     pub(crate) fn send_command(&self, what: ProcessCommand) {
@@ -243,17 +239,17 @@ impl Machine {
     }
 
     pub(crate) fn status(&self) -> Option<Status> {
-        self.state().status.clone()
+        self.state.lock().status.clone()
     }
 
     /// Returns a part of the last status, without the cost of a copy.
     pub(crate) fn read_status<T>(&self, read: impl FnOnce(&Status) -> T) -> Option<T> {
-        self.state().status.as_ref().map(read)
+        self.state.lock().status.as_ref().map(read)
     }
 
     /// Returns the term in which the node believed that it leads, at its last status.
     pub(crate) fn led_term(&self) -> Option<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         let status = state.status.as_ref()?;
         (status.role == Role::Leader).then_some(status.term.0)
     }
@@ -264,12 +260,15 @@ impl Machine {
 
     /// Returns whether the clients of all databases have reached `milestone` on this node.
     pub(crate) fn has_reached(&self, milestone: Milestone) -> bool {
-        let reached = &self.state().reached;
+        let reached = &self.state.lock().reached;
         (0..self.shape.databases).all(|database| reached.contains(&(milestone, database)))
     }
 
     pub(crate) fn reach(&self, milestone: Milestone, world: &World) {
-        self.state().reached.insert((milestone, world.database));
+        self.state
+            .lock()
+            .reached
+            .insert((milestone, world.database));
     }
 
     /// Returns the rate of the clock for leases in percent. Two machines differ by up to 10%.
@@ -382,7 +381,7 @@ impl Machine {
     pub(crate) async fn run(self, sockets: Arc<dyn Sockets>) {
         self.suspended_ms.store(0, Ordering::Relaxed);
         let (boot, disk) = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.boots += 1;
             state.phase = Phase::On;
             (state.boots, state.disk.clone())
@@ -398,7 +397,7 @@ impl Machine {
         .await
         {
             Ok(node) => {
-                self.state().is_disk_in_use = true;
+                self.state.lock().is_disk_in_use = true;
                 sampler.attach(&node.admin());
                 self.serve(node, boot, &sampler).await;
             }
@@ -416,7 +415,7 @@ impl Machine {
     /// no room for the node's first files.
     fn handle_start_failure(&self, error: &NodeError) {
         let why = format!("failed to start: {error}");
-        if self.state().is_disk_in_use || !why.contains("the disk is full") {
+        if self.state.lock().is_disk_in_use || !why.contains("the disk is full") {
             return self.fail(why);
         }
         self.note(&why);
@@ -425,7 +424,7 @@ impl Machine {
 
     /// Returns whether a disk of this machine has ever failed an operation or corrupted data.
     fn disk_failed(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.disk_failed |= state.disk.injected() > 0;
         state.disk_failed
     }
@@ -443,7 +442,7 @@ impl Machine {
         if !self.flip_bit(&path, random) {
             return false;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.disk_failed = true;
         state.corrupt_generation = Some(generation);
         true
@@ -452,7 +451,7 @@ impl Machine {
     /// Like [`rot_below`](Self::rot_below), for the files of the named databases.
     pub(crate) fn rot_named_file(&self, random: &Random) -> Option<String> {
         let path = self.rot_below("db/tenants/", random)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.disk_failed = true;
         state.corrupt_named_files.insert(path.clone());
         Some(path)
@@ -463,7 +462,7 @@ impl Machine {
         let paths = self.disk().list_all();
         paths
             .iter()
-            .any(|path| self.state().corrupt_named_files.contains(path))
+            .any(|path| self.state.lock().corrupt_named_files.contains(path))
     }
 
     /// Silently flips a bit in a file of `directory`, and returns that file's path.
@@ -486,7 +485,7 @@ impl Machine {
 
     /// Returns the generation of the database that is known to be corrupt.
     pub(crate) fn corrupt_generation(&self) -> Option<u64> {
-        self.state().corrupt_generation
+        self.state.lock().corrupt_generation
     }
 
     /// Marks the process as failed, which is acceptable only after a disk fault. A corrupt page
@@ -505,7 +504,7 @@ impl Machine {
     /// Records that the node is quarantined, which is acceptable only after a disk fault. The node
     /// then repairs itself.
     pub(crate) fn record_quarantine(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.quarantined_in_boot == state.boots {
             return;
         }
@@ -580,7 +579,7 @@ impl Machine {
                 name(self.number)
             ));
         }
-        let previous = self.state().status.replace(status.clone());
+        let previous = self.state.lock().status.replace(status.clone());
         if let Some(previous) = previous {
             limits::count_aging(&self.world, &previous, status);
         }
@@ -593,7 +592,8 @@ impl Machine {
         let admin = node.admin();
         let monitor = admin.monitor().expect("every node has a monitor");
         let mut problems = monitor.own_problems().into_iter();
-        self.state().reports_hang = problems.any(|it| it.kind == ProblemKind::DiskStalled.name());
+        self.state.lock().reports_hang =
+            problems.any(|it| it.kind == ProblemKind::DiskStalled.name());
     }
 }
 

@@ -6,9 +6,10 @@
 use crate::limits::{REOPENED_FILES, lowered};
 use crate::world::World;
 use sqlrep_disk::{Disk, DiskError, File, OpenMode, RealDisk, SimulatedDisk};
+use sqlrep_env::Lock;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 /// Creates a temporary directory on the host. It is placed in memory if possible, because restores
@@ -32,7 +33,7 @@ pub(crate) struct ScratchDisk {
     host: RealDisk,
     world: World,
     /// The existing files of named databases that the process has opened.
-    opened: Mutex<BTreeSet<String>>,
+    opened: Lock<BTreeSet<String>>,
 }
 
 impl ScratchDisk {
@@ -48,7 +49,7 @@ impl ScratchDisk {
             simulated,
             host,
             world: world.clone(),
-            opened: Mutex::default(),
+            opened: Lock::default(),
         }
     }
 }
@@ -57,7 +58,7 @@ impl Disk for ScratchDisk {
     fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         let simulated = self.simulated.open(path, mode)?;
         if path.starts_with("db/tenants/") && mode == OpenMode::Existing {
-            let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut opened = self.opened.lock();
             if !opened.insert(path.to_owned()) {
                 self.world.count(REOPENED_FILES);
             }

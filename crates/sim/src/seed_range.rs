@@ -1,12 +1,11 @@
 //! Runs many seeds, each in its own process.
 
 use crate::seeds;
-use sqlrep_env::{Clock, Entropy, OsEntropy, SystemClock};
+use sqlrep_env::{Clock, Entropy, Lock, OsEntropy, SystemClock};
 use sqlrep_sim::{CLIENT_FAULTS, FAULTS, FEATURES, SESSIONS};
 use std::collections::BTreeMap;
 use std::io;
 use std::process::{Command, ExitCode, Output, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 /// A run of at least this many seeds must include every kind of fault and every way of ending a
 /// session. Fewer new seeds can miss the rarest events by chance.
@@ -70,7 +69,7 @@ pub(crate) fn run_new(minutes: u64) -> ExitCode {
 
 pub(crate) fn run(seeds: impl Iterator<Item = u64> + Send) -> ExitCode {
     let clock = SystemClock::start();
-    let sum = Mutex::new(Totals::default());
+    let sum = Lock::new(Totals::default());
     seeds::each(seeds, |seed| {
         let output = child(seed, false);
         // The summary line has a hash of the whole trace.
@@ -79,7 +78,7 @@ pub(crate) fn run(seeds: impl Iterator<Item = u64> + Send) -> ExitCode {
             .ok()
             .filter(|_| IS_DETERMINISTIC && seed.is_multiple_of(REPLAY_INTERVAL))
             .map(|first| child(seed, false).is_ok_and(|second| second.stdout == first.stdout));
-        let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sum = sum.lock();
         record_result(seed, output, &mut sum);
         sum.replayed += u64::from(replays.is_some());
         if replays == Some(false) {
@@ -87,7 +86,7 @@ pub(crate) fn run(seeds: impl Iterator<Item = u64> + Send) -> ExitCode {
             eprintln!("seed {seed} FAILED to replay: cargo xtask sim --seed {seed} --twice");
         }
     });
-    let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut sum = sum.into_inner();
     sum.failed.sort_unstable();
     println!(
         "{} seeds in {:.0} s, {} of them twice: {} calls acknowledged, {:?}",

@@ -5,10 +5,11 @@ use crate::check::feed::Ledger;
 use crate::client::SharedSession;
 use crate::client::singleton::Instance;
 use crate::history::History;
+use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 /// The names of the databases. Most simulations use only the first.
@@ -83,9 +84,9 @@ pub(crate) struct World {
     /// An index of [`DATABASES`].
     pub(crate) database: usize,
     histories: [History; DATABASES.len()],
-    state: Arc<Mutex<State>>,
+    state: Arc<Lock<State>>,
     values: Arc<AtomicU64>,
-    feeds: Arc<[Mutex<Ledger>; DATABASES.len()]>,
+    feeds: Arc<[Lock<Ledger>; DATABASES.len()]>,
 }
 
 impl World {
@@ -96,7 +97,7 @@ impl World {
             history: histories[0].clone(),
             database: 0,
             histories,
-            state: Arc::new(Mutex::new(State {
+            state: Arc::new(Lock::new(State {
                 stage: Stage::Faults,
                 now: Duration::ZERO,
                 trace: Vec::new(),
@@ -132,63 +133,57 @@ impl World {
     }
 
     pub(crate) fn expect_lookahead(&self) {
-        self.state().has_lookahead = true;
+        self.state.lock().has_lookahead = true;
     }
 
     pub(crate) fn with_instances<T>(&self, access: impl FnOnce(&mut Vec<Instance>) -> T) -> T {
-        access(&mut self.state().instances[self.database])
+        access(&mut self.state.lock().instances[self.database])
     }
 
     pub(crate) fn steady_writer(&self) -> Option<u64> {
-        self.state().steady_writer
+        self.state.lock().steady_writer
     }
 
     pub(crate) fn set_steady_writer(&self, machine: Option<u64>) {
-        self.state().steady_writer = machine;
+        self.state.lock().steady_writer = machine;
     }
 
     pub(crate) fn has_quarantined(&self) -> bool {
-        self.state().counts.contains_key(QUARANTINED)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().counts.contains_key(QUARANTINED)
     }
 
     /// Returns what the consumers of the change feed have seen.
     pub(crate) fn feed(&self) -> MutexGuard<'_, Ledger> {
-        self.feeds[self.database]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.feeds[self.database].lock()
     }
 
     /// Returns the simulated time: the exact time on a turmoil host, and the time of the current
     /// tick elsewhere.
     pub(crate) fn now(&self) -> Duration {
-        turmoil::sim_elapsed().unwrap_or_else(|| self.state().now)
+        turmoil::sim_elapsed().unwrap_or_else(|| self.state.lock().now)
     }
 
     /// Sets the time that code outside the hosts sees.
     pub(crate) fn set_now(&self, now: Duration) {
-        self.state().now = now;
+        self.state.lock().now = now;
     }
 
     pub(crate) fn stage(&self) -> Stage {
-        self.state().stage
+        self.state.lock().stage
     }
 
     pub(crate) fn begin(&self, stage: Stage) {
-        self.state().stage = stage;
+        self.state.lock().stage = stage;
         self.note(format_args!("stage {stage:?}"));
     }
 
     /// Returns whether the cluster has served at least one request.
     pub(crate) fn formed(&self) -> bool {
-        self.state().formed
+        self.state.lock().formed
     }
 
     pub(crate) fn set_formed(&self) {
-        self.state().formed = true;
+        self.state.lock().formed = true;
     }
 
     /// Returns a number that is unique within the simulation.
@@ -198,19 +193,19 @@ impl World {
 
     /// Offers a session to the next client that is ready for one.
     pub(crate) fn lend(&self, session: SharedSession) {
-        self.state().lent[self.database].push_back(session);
+        self.state.lock().lent[self.database].push_back(session);
     }
 
     /// Takes a session that another client has offered.
     pub(crate) fn borrow(&self) -> Option<SharedSession> {
-        self.state().lent[self.database].pop_front()
+        self.state.lock().lent[self.database].pop_front()
     }
 
     /// Adds a line to the trace.
     pub(crate) fn note(&self, what: impl Display) {
         let line = format!("{:>10.3} {what}", self.now().as_secs_f64() * 1e3);
         tracing::debug!(target: "sim", "{line}");
-        self.state().trace.push(line);
+        self.state.lock().trace.push(line);
     }
 
     /// Records a violated guarantee.
@@ -220,17 +215,17 @@ impl World {
             _ => format!("database {}: {what}", self.name()),
         };
         self.note(format_args!("PROBLEM {what}"));
-        self.state().problems.push(what);
+        self.state.lock().problems.push(what);
     }
 
     /// Increments an event counter of the report.
     pub(crate) fn count(&self, what: &'static str) {
-        *self.state().counts.entry(what).or_default() += 1;
+        *self.state.lock().counts.entry(what).or_default() += 1;
     }
 
     /// Records the leader of a term, and checks that no term has two leaders.
     pub(crate) fn leads(&self, node: u64, term: u64) {
-        let known = *self.state().leaders.entry(term).or_insert(node);
+        let known = *self.state.lock().leaders.entry(term).or_insert(node);
         if known != node {
             self.problem(format_args!(
                 "nodes {known} and {node} were both leader in term {term}"
@@ -239,26 +234,30 @@ impl World {
     }
 
     pub(crate) fn has_leader_after(&self, term: u64) -> bool {
-        self.state().leaders.range(term + 1..).next().is_some()
+        self.state.lock().leaders.range(term + 1..).next().is_some()
     }
 
     /// Returns whether more than one node has been the leader.
     pub(crate) fn has_failed_over(&self) -> bool {
-        let leaders = &self.state().leaders;
+        let leaders = &self.state.lock().leaders;
         leaders.values().min() != leaders.values().max()
     }
 
     /// Records a node's checksum at an index, and checks that all nodes agree. With the lookahead,
     /// the index is unknown, and the comparison is left to the nodes and to the final checks.
     pub(crate) fn checksum(&self, node: u64, index: u64, checksum: u64) {
-        let index = if self.state().has_lookahead {
+        let index = if self.state.lock().has_lookahead {
             checksum
         } else {
             index
         };
-        self.state().latest.insert((self.database, node), checksum);
+        self.state
+            .lock()
+            .latest
+            .insert((self.database, node), checksum);
         let known = *self
-            .state()
+            .state
+            .lock()
             .checksums
             .entry((self.database, index))
             .or_insert((checksum, node));
@@ -272,13 +271,17 @@ impl World {
     }
 
     pub(crate) fn latest_checksum(&self, node: u64) -> Option<u64> {
-        self.state().latest.get(&(self.database, node)).copied()
+        self.state
+            .lock()
+            .latest
+            .get(&(self.database, node))
+            .copied()
     }
 
     /// Returns the timeline of the state with this checksum, or `None` if no node ever applied such
     /// a state.
     pub(crate) fn lineage(&self, checksum: u64) -> Option<Lineage> {
-        let state = self.state();
+        let state = self.state.lock();
         let mut own = (state.checksums).range((self.database, 0)..(self.database + 1, 0));
         if own.any(|(_, known)| known.0 == checksum) {
             return Some(Lineage::Current);
@@ -288,7 +291,7 @@ impl World {
     }
 
     pub(crate) fn save(&self) -> SavedWorld {
-        let (state, save) = (self.state(), |it: Self| {
+        let (state, save) = (self.state.lock(), |it: Self| {
             (it.history.len(), it.feed().clone())
         });
         SavedWorld {
@@ -301,12 +304,12 @@ impl World {
     /// Forgets the terms and log indexes recorded since `saved`, because the rewound cluster will
     /// use them again.
     pub(crate) fn rewind(&self, saved: SavedWorld) {
-        self.state().instances = Default::default();
+        self.state.lock().instances = Default::default();
         for (world, (calls, feed)) in self.databases(DATABASES.len()).zip(saved.databases) {
             world.history.rewind(calls);
             *world.feed() = feed;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.leaders = saved.leaders;
         let abandoned = std::mem::replace(&mut state.checksums, saved.checksums);
         state.abandoned = abandoned
@@ -317,23 +320,23 @@ impl World {
 
     /// Announces that a load is about to begin, so that a fault can target it.
     pub(crate) fn announce_load(&self) {
-        self.state().load_began = true;
+        self.state.lock().load_began = true;
     }
 
     /// Returns whether a load was announced since the last call.
     pub(crate) fn take_load_announcement(&self) -> bool {
-        std::mem::take(&mut self.state().load_began)
+        std::mem::take(&mut self.state.lock().load_began)
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {
-        self.state().problems.clone()
+        self.state.lock().problems.clone()
     }
 
     pub(crate) fn trace(&self) -> Vec<String> {
-        self.state().trace.clone()
+        self.state.lock().trace.clone()
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<&'static str, u64> {
-        self.state().counts.clone()
+        self.state.lock().counts.clone()
     }
 }

@@ -18,9 +18,9 @@
 
 use rusqlite::Statement;
 use rusqlite::StatementStatus::VmStep;
-use sqlrep_env::{Clock, Moment};
+use sqlrep_env::{Clock, Lock, Moment};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 /// Number of steps between two calls of the progress handler.
 const PROGRESS_INTERVAL_STEPS: i32 = 1_000;
@@ -53,11 +53,11 @@ pub(crate) type CancelCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 struct ProgressState {
     cancel_check: OnceLock<CancelCheck>,
     clock: Arc<dyn Clock>,
-    deadline: Mutex<Option<Moment>>,
+    deadline: Lock<Option<Moment>>,
     timed_out: AtomicBool,
     stop: Stop,
     /// The cancellation token of the open interactive transaction, if there is one.
-    transaction_stop: Mutex<Option<Stop>>,
+    transaction_stop: Lock<Option<Stop>>,
     left: AtomicU64,
     counting: AtomicBool,
     stopped: AtomicBool,
@@ -82,10 +82,10 @@ impl Budget {
         let progress = ProgressState {
             cancel_check: OnceLock::new(),
             clock,
-            deadline: Mutex::default(),
+            deadline: Lock::default(),
             timed_out: AtomicBool::default(),
             stop,
-            transaction_stop: Mutex::default(),
+            transaction_stop: Lock::default(),
             left: AtomicU64::default(),
             counting: AtomicBool::default(),
             stopped: AtomicBool::default(),
@@ -184,15 +184,11 @@ impl Budget {
 
 impl ProgressState {
     fn transaction_stop(&self) -> MutexGuard<'_, Option<Stop>> {
-        // Poisoning is harmless: every update is a single assignment.
-        self.transaction_stop
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.transaction_stop.lock()
     }
 
     fn deadline(&self) -> MutexGuard<'_, Option<Moment>> {
-        // Poisoning is harmless: every update is a single assignment.
-        self.deadline.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deadline.lock()
     }
 
     fn is_canceled(&self) -> bool {

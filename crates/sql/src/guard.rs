@@ -16,8 +16,9 @@ use crate::pragma::{self, PragmaAction, PragmaContext, Role};
 use crate::procedure::Procedure;
 use crate::{Rules, SqlSettings, step};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
+use sqlrep_env::Lock;
 use sqlrep_vfs::LocalTimeScope;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// The kind of work that SQLite is doing on the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +99,7 @@ struct State {
 /// Authorizer state, shared between the owner of a connection and the authorizer callback.
 #[derive(Clone)]
 pub(crate) struct Guard {
-    state: Arc<Mutex<State>>,
+    state: Arc<Lock<State>>,
     role: Role,
     pragma_context: Arc<PragmaContext>,
 }
@@ -138,7 +139,7 @@ impl Guard {
             nested: None,
         };
         Self {
-            state: Arc::new(Mutex::new(state)),
+            state: Arc::new(Lock::new(state)),
             role,
             pragma_context: Arc::new(PragmaContext {
                 settings: settings.clone(),
@@ -167,8 +168,7 @@ impl Guard {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: every update under this lock is a single assignment.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Starts a new request.

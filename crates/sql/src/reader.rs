@@ -21,12 +21,12 @@ use crate::{
     Functions, Outcome, Reply, Request, Rules, Shape, SqlFailure, SqlSettings, Statement, Written,
 };
 use rusqlite::{Batch, ffi};
-use sqlrep_env::{Clock, Env, Moment};
+use sqlrep_env::{Clock, Env, Lock, Moment};
 use sqlrep_store::{Pin, Store, Version};
 use sqlrep_vfs::{Connection, ConnectionCounters, Kind, MemoryPool};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 pub use rusqlite::InterruptHandle;
 
@@ -108,7 +108,7 @@ impl Default for ReadLimits {
 /// The deadline and cancellation state that the progress handler checks.
 struct Deadline {
     clock: Arc<dyn Clock>,
-    until: Mutex<Until>,
+    until: Lock<Until>,
     passed: AtomicBool,
 }
 
@@ -120,7 +120,7 @@ struct Until {
 
 impl Deadline {
     fn until(&self) -> MutexGuard<'_, Until> {
-        self.until.lock().unwrap_or_else(PoisonError::into_inner)
+        self.until.lock()
     }
 
     fn set(&self, until: Until) {
@@ -240,7 +240,7 @@ impl Reader {
         let guard = Guard::new(Role::Reader, settings, store.page_size().bytes());
         let deadline = Arc::new(Deadline {
             clock: env.clock.clone(),
-            until: Mutex::default(),
+            until: Lock::default(),
             passed: AtomicBool::new(false),
         });
         let own = deadline.clone();

@@ -6,17 +6,17 @@
 
 use crate::StatementError;
 use crate::batch::Batch;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use sqlrep_env::Lock;
+use std::sync::MutexGuard;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// At most one batch, with the hash of its body.
 #[derive(Default)]
-pub(crate) struct BatchCache(Mutex<Option<(u128, Batch)>>);
+pub(crate) struct BatchCache(Lock<Option<(u128, Batch)>>);
 
 impl BatchCache {
     fn cached(&self) -> MutexGuard<'_, Option<(u128, Batch)>> {
-        // Poisoning is harmless: every update is a single assignment.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Caches `batch`, which was sealed as `body`.

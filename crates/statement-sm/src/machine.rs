@@ -10,21 +10,22 @@ use crate::{StatementEpoch, StatementError};
 use sqlrep_core::{
     Applied, AppliedState, Committed, EntryId, EpochId, Interrupt, Mismatch, NoInterrupt,
 };
+use sqlrep_env::Lock;
 use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Rules, SqlSettings, Writer};
 use sqlrep_vfs::check_engine;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 /// The statement mode state machine of one node.
 pub struct StatementMachine {
     replica: Arc<Replica>,
-    settings: Mutex<Arc<SqlSettings>>,
+    settings: Lock<Arc<SqlSettings>>,
     /// Locked for as long as an entry executes, so only the apply worker may lock it.
-    apply: Mutex<Apply>,
+    apply: Lock<Apply>,
     /// A copy of the counter in `apply`, for status requests.
     mismatches: AtomicU64,
-    rules_provider: Mutex<RulesProvider>,
+    rules_provider: Lock<RulesProvider>,
     batch_cache: Arc<BatchCache>,
     /// Decides, before each entry, whether to execute the entry.
     entry_filter: OnceLock<Arc<dyn Fn(EntryId) -> bool + Send + Sync>>,
@@ -54,13 +55,13 @@ impl StatementMachine {
             opened => opened?,
         }
         let engine = check_engine().map_err(ReplicaError::from)?.fingerprint;
-        let apply = Mutex::new(Apply::begin(replica.clone(), settings.clone(), metadata));
+        let apply = Lock::new(Apply::begin(replica.clone(), settings.clone(), metadata));
         Ok(Arc::new(Self {
             replica,
-            settings: Mutex::new(Arc::new(settings)),
+            settings: Lock::new(Arc::new(settings)),
             apply,
             mismatches: AtomicU64::new(0),
-            rules_provider: Mutex::new(Arc::new(|| Some(Rules::default()))),
+            rules_provider: Lock::new(Arc::new(|| Some(Rules::default()))),
             batch_cache: Arc::default(),
             entry_filter: OnceLock::new(),
             engine,
@@ -80,22 +81,18 @@ impl StatementMachine {
         rules: Rules,
     ) -> Result<Arc<Self>, StatementError> {
         let metadata = ModeMetadata::decode(&replica.mode_metadata())?;
-        let settings = self
-            .settings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let settings = self.settings.lock().clone();
         let root = self.clone();
         let common = move || {
             let provider = root.rules_provider().clone();
             provider().max(Some(rules))
         };
         Ok(Arc::new(Self {
-            apply: Mutex::new(Apply::begin(replica.clone(), (*settings).clone(), metadata)),
+            apply: Lock::new(Apply::begin(replica.clone(), (*settings).clone(), metadata)),
             replica,
-            settings: Mutex::new(settings),
+            settings: Lock::new(settings),
             mismatches: AtomicU64::new(0),
-            rules_provider: Mutex::new(Arc::new(common)),
+            rules_provider: Lock::new(Arc::new(common)),
             batch_cache: Arc::default(),
             entry_filter: self.entry_filter.clone(),
             engine: self.engine,
@@ -125,16 +122,14 @@ impl StatementMachine {
     /// Applies new settings to later entries. Every node must call this between the same two
     /// entries.
     pub fn set_settings(&self, settings: &SqlSettings) {
-        let mut current = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.settings.lock();
         *current = Arc::new(settings.clone());
         self.apply().set_settings(settings);
         self.replica.set_settings(settings);
     }
 
     fn rules_provider(&self) -> MutexGuard<'_, RulesProvider> {
-        self.rules_provider
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.rules_provider.lock()
     }
 
     /// Returns the replica, which holds the pages and their readers.
@@ -151,7 +146,7 @@ impl StatementMachine {
     }
 
     fn apply(&self) -> MutexGuard<'_, Apply> {
-        self.apply.lock().unwrap_or_else(PoisonError::into_inner)
+        self.apply.lock()
     }
 }
 
@@ -168,7 +163,7 @@ impl Mode for StatementMachine {
     }
 
     fn lead(&self, _: EpochId) -> (StatementEpoch, Box<dyn Interrupt>) {
-        let settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
+        let settings = self.settings.lock();
         let metadata = ModeMetadata::decode(&self.replica.mode_metadata());
         let metadata =
             metadata.expect("the metadata was validated on install or written by this release");

@@ -8,8 +8,8 @@
 //! writer and the worker share a thread.
 
 use sqlrep_disk::{DiskError, File};
-use sqlrep_env::{Actor, Executor, QueueFull};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use sqlrep_env::{Actor, Executor, Lock, QueueFull};
+use std::sync::Arc;
 
 /// Number of bytes between two syncs. At most about twice this amount is unsynced, which bounds the
 /// delay for other syncs on the same disk.
@@ -26,16 +26,12 @@ pub(crate) struct BackgroundSync {
 struct Syncer {
     file: Arc<dyn File>,
     /// The error of a background sync, until it is reported. The mutex is held during every sync.
-    failure: Mutex<Option<DiskError>>,
+    failure: Lock<Option<DiskError>>,
 }
 
 impl Syncer {
-    fn lock(&self) -> MutexGuard<'_, Option<DiskError>> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn sync(&self) {
-        let mut failure = self.lock();
+        let mut failure = self.failure.lock();
         if failure.is_none() {
             *failure = self.file.sync().err();
         }
@@ -43,13 +39,13 @@ impl Syncer {
 
     /// Waits for a running sync to finish, and returns any error that has not been reported yet.
     fn outcome(&self) -> Result<(), DiskError> {
-        self.lock().take().map_or(Ok(()), Err)
+        self.failure.lock().take().map_or(Ok(()), Err)
     }
 }
 
 impl BackgroundSync {
     pub(crate) fn new(file: Arc<dyn File>, executor: &dyn Executor) -> Self {
-        let failure = Mutex::default();
+        let failure = Lock::default();
         let syncer = Arc::new(Syncer { file, failure });
         Self {
             worker: Actor::start(executor, "install-sync", 1, syncer.clone()),

@@ -32,10 +32,11 @@ use crate::{
     StoreError, Table, Version, page_hash,
 };
 use sqlrep_disk::File;
+use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Number of shards of the page map. Each has its own lock, so readers of different pages rarely
 /// contend.
@@ -58,7 +59,7 @@ pub(crate) struct Generation {
     /// Hash of each page of the base file, indexed by page number minus one.
     pub(crate) sums: RwLock<Vec<u64>>,
     pub(crate) shards: Vec<RwLock<BTreeMap<PageNumber, Chain>>>,
-    state: Mutex<State>,
+    state: Lock<State>,
     pub(crate) pins: Pins,
 }
 
@@ -72,10 +73,10 @@ pub(crate) enum Home {
 pub(crate) struct Directory {
     /// The path, relative to the data directory.
     pub(crate) path: String,
-    pub(crate) slots: Mutex<Slots>,
+    pub(crate) slots: Lock<Slots>,
     /// The checkpoint status. Only one checkpoint runs at a time, and an interrupted one is stored
     /// here to be resumed.
-    pub(crate) checkpoint: Mutex<CheckpointStatus>,
+    pub(crate) checkpoint: Lock<CheckpointStatus>,
 }
 
 /// The version bookkeeping of a generation.
@@ -182,7 +183,7 @@ impl Generation {
             memory: memory.clone(),
             sums: RwLock::new(sums),
             shards: (0..shards).map(|_| RwLock::default()).collect(),
-            state: Mutex::new(state),
+            state: Lock::new(state),
             pins: Pins::default(),
         })
     }
@@ -204,7 +205,7 @@ impl Generation {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn shard(&self, page: PageNumber) -> &RwLock<BTreeMap<PageNumber, Chain>> {

@@ -81,10 +81,3 @@ pub use store::{Change, CheckpointBacklog, Delta, Finish, Options, Stats, Store}
 pub use table::{EncodeTable, Table, TableChunks};
 #[doc(hidden)]
 pub use tenants::{TenantLimits, TenantObserver, TenantPins, TenantState};
-
-/// Locks `mutex` despite poisoning. A panic on a worker aborts the process anyway.
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-}

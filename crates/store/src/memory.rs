@@ -6,10 +6,11 @@ use crate::chain::{Link, Location, Retention};
 use crate::generation::{Generation, State};
 use crate::pin_registry::PinKind;
 use crate::spill::{SPILL_PATH, Spill};
-use crate::{Options, PageSize, StoreError, lock};
+use crate::{Options, PageSize, StoreError};
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 
 pub(crate) struct Memory {
     pub(crate) bytes: AtomicU64,
@@ -21,7 +22,7 @@ pub(crate) struct Memory {
     /// Whether the last attempt to get below the limit has failed.
     hold: AtomicBool,
     /// The open generations, by their serial numbers.
-    users: Mutex<BTreeMap<u64, Weak<Generation>>>,
+    users: Lock<BTreeMap<u64, Weak<Generation>>>,
     serials: AtomicU64,
 }
 
@@ -34,7 +35,7 @@ impl Memory {
             dirty_bytes: AtomicU64::new(0),
             spill: Spill::create(disk, path, page_size, options.spill_bytes_max)?,
             hold: AtomicBool::new(false),
-            users: Mutex::default(),
+            users: Lock::default(),
             serials: AtomicU64::new(0),
         }))
     }
@@ -43,12 +44,14 @@ impl Memory {
     pub(crate) fn register(&self, create: impl FnOnce(u64) -> Generation) -> Arc<Generation> {
         let serial = self.serials.fetch_add(1, Ordering::Relaxed);
         let generation = Arc::new(create(serial));
-        lock(&self.users).insert(serial, Arc::downgrade(&generation));
+        self.users
+            .lock()
+            .insert(serial, Arc::downgrade(&generation));
         generation
     }
 
     pub(crate) fn users(&self) -> Vec<Arc<Generation>> {
-        let users = lock(&self.users);
+        let users = self.users.lock();
         users.values().filter_map(Weak::upgrade).collect()
     }
 
@@ -190,7 +193,7 @@ impl Generation {
 
 impl Drop for Generation {
     fn drop(&mut self) {
-        lock(&self.memory.users).remove(&self.serial);
+        self.memory.users.lock().remove(&self.serial);
         for shard in std::mem::take(&mut self.shards) {
             let chains = shard.into_inner().unwrap_or_else(PoisonError::into_inner);
             self.drop_links(chains.into_values().flat_map(|chain| chain.into_links()));

@@ -14,8 +14,9 @@ use crate::table::{self, KEYS, MANIFEST, TAIL};
 use crate::tenants::{self, manifest};
 use crate::{Checksum, Metadata, Options, PageCount, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
+use sqlrep_env::Lock;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Opens `db/current` and the live generation.
 pub(crate) fn open(options: &Options) -> Result<(Current, Arc<Generation>), StoreError> {
@@ -183,8 +184,8 @@ pub(crate) fn open_generation(
     let memory = memory.map_or_else(|| Memory::new(options, record.page_size), Ok)?;
     let home = Home::Directory(Directory {
         path: at,
-        slots: Mutex::new(slots),
-        checkpoint: Mutex::new(CheckpointStatus::Free),
+        slots: Lock::new(slots),
+        checkpoint: Lock::new(CheckpointStatus::Free),
     });
     let files = Files {
         base,

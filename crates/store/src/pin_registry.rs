@@ -5,9 +5,10 @@
 //! read through a revoked pin fails.
 
 use crate::Version;
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The purpose of a pin. Pins are revoked in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +35,7 @@ struct State {
 
 /// The pins of a generation.
 #[derive(Default)]
-pub(crate) struct Pins(Mutex<State>);
+pub(crate) struct Pins(Lock<State>);
 
 /// The id of a pin, and the flag that is set when the pin is revoked.
 pub(crate) struct PinHandle {
@@ -43,12 +44,8 @@ pub(crate) struct PinHandle {
 }
 
 impl Pins {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn add(&self, version: Version, kind: PinKind) -> PinHandle {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.next += 1;
         let (number, revoked) = (state.next, Arc::new(AtomicBool::new(false)));
         state.active.insert(
@@ -64,12 +61,13 @@ impl Pins {
 
     /// Releases a pin. Does nothing if the pin was revoked.
     pub(crate) fn remove(&self, number: u64) {
-        self.state().active.remove(&number);
+        self.0.lock().active.remove(&number);
     }
 
     /// Returns the pinned versions in no particular order.
     pub(crate) fn versions(&self) -> Vec<Version> {
-        self.state()
+        self.0
+            .lock()
             .active
             .values()
             .map(|active| active.version)
@@ -77,12 +75,13 @@ impl Pins {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.state().active.len()
+        self.0.lock().active.len()
     }
 
     /// Returns the oldest pinned version.
     pub(crate) fn oldest(&self) -> Option<Version> {
-        self.state()
+        self.0
+            .lock()
             .active
             .values()
             .map(|active| active.version)
@@ -92,7 +91,7 @@ impl Pins {
     /// Revokes the oldest pin of the lowest-priority kind, considering only kinds up to `most`.
     /// Returns whether there was such a pin.
     pub(crate) fn revoke_one(&self, most: PinKind) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let first = state
             .active
             .iter()

@@ -7,8 +7,9 @@
 
 use crate::{Image, PageNumber, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
+use sqlrep_env::Lock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 pub(crate) const SPILL_PATH: &str = "tmp/spill";
 
@@ -29,7 +30,7 @@ pub(crate) struct Spill {
     page_size: PageSize,
     bytes_max: u64,
     /// Locked during writes to the file.
-    state: Mutex<State>,
+    state: Lock<State>,
     /// Number of bytes in use. It changes under the lock, but is kept outside it so that status
     /// requests never wait for a write.
     used_bytes: AtomicU64,
@@ -44,7 +45,7 @@ impl Spill {
     ) -> Result<Self, StoreError> {
         let file = disk.open(&path, OpenMode::Create)?;
         file.set_len(0)?;
-        let state = Mutex::default();
+        let state = Lock::default();
         Ok(Self {
             file,
             path,
@@ -56,7 +57,7 @@ impl Spill {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Writes an image. Returns `None` if the size limit is reached or the disk is full.

@@ -19,8 +19,9 @@ use crate::shared::with_timeout;
 use crate::sockets::{Halves, Listener, Sockets};
 use crate::{Identity, Options};
 use sqlrep_core::{ClusterId, DirectoryId, Lane, NodeId};
+use sqlrep_env::Lock;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -59,7 +60,7 @@ struct Shared {
     us: NodeInfo,
     /// The reason that running callers are given.
     busy: String,
-    notices: Mutex<Notices>,
+    notices: Lock<Notices>,
 }
 
 /// A node that answers on its Raft address with a notice instead of accepting links.
@@ -87,7 +88,7 @@ impl Rendezvous {
         let shared = Arc::new(Shared {
             busy: hello::sanitize(&format!("node {} is {activity}", identity.node)),
             us: NodeInfo::new(identity, cluster),
-            notices: Mutex::default(),
+            notices: Lock::default(),
         });
         let mut listening = JoinSet::new();
         listening.spawn(listen(listener, shared.clone()));
@@ -141,8 +142,7 @@ impl Rendezvous {
 
 impl Shared {
     fn notices(&self) -> MutexGuard<'_, Notices> {
-        // Poisoning is harmless: no update under this lock can panic partway.
-        self.notices.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notices.lock()
     }
 
     async fn call(&self, (mut reading, mut writing): Halves) -> Result<Sighting, Failure> {

@@ -9,11 +9,12 @@ use crate::self_connect::SelfConnectDetector;
 use crate::sockets::{Halves, Sockets};
 use crate::{Capabilities, Options, resolve, validate};
 use sqlrep_core::{DirectoryId, Lane, Link, NodeId, Peer, TransportError};
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -79,7 +80,7 @@ pub(crate) struct Shared {
     links: Arc<Semaphore>,
     pub(crate) address: SocketAddr,
     pub(crate) self_connect: SelfConnectDetector,
-    state: Mutex<TransportState>,
+    state: Lock<TransportState>,
 }
 
 impl Shared {
@@ -98,7 +99,7 @@ impl Shared {
             closed: watch::channel(false).0,
             address,
             self_connect: SelfConnectDetector::default(),
-            state: Mutex::new(TransportState {
+            state: Lock::new(TransportState {
                 node_info,
                 members: BTreeMap::new(),
                 releases: BTreeMap::new(),
@@ -113,8 +114,7 @@ impl Shared {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, TransportState> {
-        // Poisoning is harmless: no update under this lock can panic partway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn node_info(&self) -> NodeInfo {

@@ -8,11 +8,11 @@ use crate::meter::Meter;
 use crate::observer::CommitObserver;
 use crate::random::Random;
 use crate::time;
-use sqlrep_env::{Clock, Env, UnixMillis};
+use sqlrep_env::{Clock, Env, Lock, UnixMillis};
 use sqlrep_store::{PageSize, Store, StoreError, Version};
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// State shared between a [`Connection`](crate::Connection) and its SQLite callbacks.
 ///
@@ -27,9 +27,9 @@ pub(crate) struct Context {
     /// Accounts for the memory that SQLite allocates.
     meter: Arc<Meter>,
     /// The fixed current time. If `None`, the clock is read.
-    stamp: Mutex<Option<UnixMillis>>,
-    records: Mutex<Records>,
-    observer: Mutex<Option<Arc<dyn CommitObserver>>>,
+    stamp: Lock<Option<UnixMillis>>,
+    records: Lock<Records>,
+    observer: Lock<Option<Arc<dyn CommitObserver>>>,
     /// Maximum number of distinct pages that a transaction may change.
     transaction_pages_max: AtomicU32,
     /// Whether the open transaction has exceeded `transaction_pages_max`.
@@ -59,9 +59,9 @@ impl Context {
             random: Random::new(env.entropy.clone()),
             budget: Arc::new(Budget::new(store.transaction_bytes_max())),
             meter: Arc::default(),
-            stamp: Mutex::new(None),
-            records: Mutex::default(),
-            observer: Mutex::new(None),
+            stamp: Lock::new(None),
+            records: Lock::default(),
+            observer: Lock::new(None),
             transaction_pages_max: AtomicU32::new(u32::MAX),
             is_too_large: AtomicBool::new(false),
             open: AtomicBool::new(false),
@@ -93,21 +93,16 @@ impl Context {
         u64::from(self.page_size().bytes())
     }
 
-    fn records(&self) -> MutexGuard<'_, Records> {
-        // No code that can panic runs under this lock.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn observer(&self) -> MutexGuard<'_, Option<Arc<dyn CommitObserver>>> {
-        self.observer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.observer.lock()
     }
 
     pub(crate) fn set_time(&self, stamp: Option<UnixMillis>) {
-        *self.stamp.lock().unwrap_or_else(PoisonError::into_inner) = stamp;
+        *self.stamp.lock() = stamp;
     }
 
     pub(crate) fn now(&self) -> UnixMillis {
-        let stamp = *self.stamp.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamp = *self.stamp.lock();
         stamp.unwrap_or_else(|| self.clock.wall())
     }
 
@@ -145,44 +140,44 @@ impl Context {
 
     /// Records a store error and returns `code` for SQLite.
     pub(crate) fn record_store_error(&self, error: StoreError, code: Code) -> Code {
-        self.records().store_error.get_or_insert(error);
+        self.records.lock().store_error.get_or_insert(error);
         code
     }
 
     pub(crate) fn record_published(&self, version: Version) {
-        self.records().published = Some(version);
+        self.records.lock().published = Some(version);
     }
 
     pub(crate) fn record_committed(&self, pages: u64) {
-        self.records().pages_committed += pages;
+        self.records.lock().pages_committed += pages;
     }
 
     /// Records why a commit was rejected and returns `code` for SQLite.
     pub(crate) fn record_refusal(&self, refusal: Refusal, code: Code) -> Code {
-        self.records().refusal = Some(refusal);
+        self.records.lock().refusal = Some(refusal);
         code
     }
 
     /// Starts a write transaction, clearing the size and the rejection of the previous one.
     pub(crate) fn begin_transaction(&self) {
         self.record_written(0);
-        self.records().refusal = None;
+        self.records.lock().refusal = None;
     }
 
     pub(crate) fn take_published(&self) -> Option<Version> {
-        self.records().published.take()
+        self.records.lock().published.take()
     }
 
     pub(crate) fn take_pages_committed(&self) -> u64 {
-        std::mem::take(&mut self.records().pages_committed)
+        std::mem::take(&mut self.records.lock().pages_committed)
     }
 
     pub(crate) fn take_refusal(&self) -> Option<Refusal> {
-        self.records().refusal.take()
+        self.records.lock().refusal.take()
     }
 
     pub(crate) fn take_store_error(&self) -> Option<StoreError> {
-        self.records().store_error.take()
+        self.records.lock().store_error.take()
     }
 
     pub(crate) fn set_open(&self, open: bool) {
@@ -200,7 +195,7 @@ impl Context {
             .map(|text| (*text).to_owned())
             .or_else(|| payload.downcast_ref::<String>().cloned());
         let text = text.unwrap_or_else(|| "a panic without a message".to_owned());
-        self.records().panic.get_or_insert(text);
+        self.records.lock().panic.get_or_insert(text);
         self.poisoned.store(true, Ordering::Release);
     }
 
@@ -209,6 +204,6 @@ impl Context {
     }
 
     pub(crate) fn panic_message(&self) -> Option<String> {
-        self.records().panic.clone()
+        self.records.lock().panic.clone()
     }
 }

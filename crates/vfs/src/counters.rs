@@ -20,9 +20,10 @@ use rusqlite::vtab::{
     VTabConfig, VTabConnection, VTabCursor, VTabKind,
 };
 use rusqlite::{Connection, Error, Result, ffi};
+use sqlrep_env::Lock;
 use std::borrow::Cow;
 use std::ffi::{CStr, c_int};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// The name of a virtual table, from which
 /// [`Connection::set_counters`](crate::Connection::set_counters) deletes to set `changes()`. The
@@ -70,7 +71,7 @@ impl Default for ConnectionCounters {
 
 /// The state of the SQL counter functions.
 #[derive(Clone, Default)]
-pub(crate) struct Counters(Arc<Mutex<Bases>>);
+pub(crate) struct Counters(Arc<Lock<Bases>>);
 
 #[derive(Default)]
 struct Bases {
@@ -129,8 +130,7 @@ impl Counters {
     }
 
     fn bases(&self) -> MutexGuard<'_, Bases> {
-        // Poisoning is harmless: every request sets all values again.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn get(&self, sqlite: &Connection) -> ConnectionCounters {

@@ -12,15 +12,15 @@
 
 use crate::{Connection, VfsError};
 use rusqlite::ffi;
+use sqlrep_env::Lock;
 use std::ffi::c_int;
 use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 static MAY_SEED: AtomicBool = AtomicBool::new(false);
 
 /// Held while a connection is opened, so that another thread doesn't restore the default seeding.
-static OPENING: Mutex<()> = Mutex::new(());
+static OPENING: Lock<()> = Lock::new(());
 
 /// The marker that results from [`SEED`] on a little-endian processor.
 const MARKER: &str = "E28B907C73993236593C393E2FA9CD37";
@@ -48,7 +48,7 @@ pub(crate) fn open_with_stable_marker(
     if !MAY_SEED.load(Ordering::Relaxed) {
         return open();
     }
-    let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _opening = OPENING.lock();
     let (mut last, mut agreements) = (String::new(), 0);
     loop {
         seed(SEED);

@@ -15,9 +15,10 @@
 use crate::allocator;
 use crate::memory_pool::MemoryPool;
 use rusqlite::ffi;
+use sqlrep_env::Lock;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Bytes above the limit that SQLite may use to report the error and roll back.
 const CLEANUP_BYTES: i64 = 1 << 20;
@@ -79,7 +80,7 @@ pub struct Meter {
     reading_value: AtomicBool,
     /// Set during [`with_overdraft`].
     overdraws: AtomicBool,
-    limits: Mutex<Limits>,
+    limits: Lock<Limits>,
 }
 
 #[derive(Debug)]
@@ -110,7 +111,7 @@ impl Default for Meter {
             exceeded: AtomicBool::new(false),
             reading_value: AtomicBool::new(false),
             overdraws: AtomicBool::new(false),
-            limits: Mutex::new(Limits {
+            limits: Lock::new(Limits {
                 request_bytes_max: u64::MAX,
                 held_before: 0,
                 reservation: None,
@@ -154,7 +155,7 @@ impl Meter {
             return (result, None);
         }
         self.exceeded.store(false, Relaxed);
-        (result, self.limits().exceeded.take())
+        (result, self.limits.lock().exceeded.take())
     }
 
     /// Sets the request limit. Initially there is none.
@@ -273,16 +274,11 @@ impl Meter {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Limits) -> T) -> T {
-        let mut limits = self.limits();
+        let mut limits = self.limits.lock();
         let result = change(&mut limits);
         self.ceiling.store(limits.ceiling(), Relaxed);
         self.large_above.store(limits.large_above(), Relaxed);
         result
-    }
-
-    fn limits(&self) -> MutexGuard<'_, Limits> {
-        // Poisoning is harmless: the fields are valid after every assignment.
-        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,8 +10,8 @@ use rusqlite::functions::{self, FunctionFlags};
 use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, Result, ffi};
-use sqlrep_env::Entropy;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use sqlrep_env::{Entropy, Lock};
+use std::sync::Arc;
 
 /// Bytes requested from the entropy source at a time, because each request is a system call.
 const BUFFER_BYTES: usize = 512;
@@ -19,7 +19,7 @@ const BUFFER_BYTES: usize = 512;
 /// A connection's source of random bytes.
 pub(crate) struct Random {
     entropy: Arc<dyn Entropy>,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 #[derive(Default)]
@@ -34,16 +34,12 @@ impl Random {
     pub(crate) fn new(entropy: Arc<dyn Entropy>) -> Self {
         Self {
             entropy,
-            state: Mutex::default(),
+            state: Lock::default(),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn set_seed(&self, seed: Option<u64>) {
-        self.state().seeded = seed;
+        self.state.lock().seeded = seed;
     }
 
     fn next(&self) -> u64 {
@@ -53,7 +49,7 @@ impl Random {
     }
 
     pub(crate) fn fill(&self, bytes: &mut [u8]) {
-        let State { seeded, buffer } = &mut *self.state();
+        let State { seeded, buffer } = &mut *self.state.lock();
         if let Some(state) = seeded {
             for chunk in bytes.chunks_mut(8) {
                 chunk.copy_from_slice(&split_mix(state).to_le_bytes()[..chunk.len()]);

@@ -20,12 +20,13 @@ use crate::loadable::{x_dl_close, x_dl_open, x_dl_sym};
 use crate::main_file::{MainFile, Role};
 use crate::temporary::TemporaryFile;
 use rusqlite::ffi;
+use sqlrep_env::Lock;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::slice;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// The name of the main file, as shown by `PRAGMA database_list`. The VFS opens no other database.
 pub(crate) const MAIN_FILE: &CStr = c"main";
@@ -41,7 +42,7 @@ struct Shared {
     context: Arc<Context>,
     /// The role of the main file. It is taken when the file is opened, so only one main file can be
     /// opened.
-    role: Mutex<Option<Role>>,
+    role: Lock<Option<Role>>,
     writes: bool,
     /// The host's default VFS, used for the temporary files of readers. SQLite never frees it.
     host_vfs: *mut ffi::sqlite3_vfs,
@@ -65,7 +66,7 @@ pub(crate) struct Registration {
 unsafe impl Send for Registration {}
 
 const fn assert_send_sync<T: Send + Sync>() {}
-const _: () = assert_send_sync::<(Arc<Context>, Mutex<Option<Role>>)>();
+const _: () = assert_send_sync::<(Arc<Context>, Lock<Option<Role>>)>();
 
 impl Registration {
     /// Registers a VFS whose main file has the given `role`.
@@ -83,7 +84,7 @@ impl Registration {
         let shared = Box::into_raw(Box::new(Shared {
             context,
             writes: matches!(role, Role::Writer(_)),
-            role: Mutex::new(Some(role)),
+            role: Lock::new(Some(role)),
             host_vfs,
         }));
         // SAFETY: SQLite's VFS objects live as long as the process, and their sizes don't change.
@@ -235,8 +236,7 @@ unsafe fn open_main(
     // SAFETY: `file` is SQLite's allocation for the file. A null `pMethods` marks it as not open
     // yet.
     unsafe { (*file).pMethods = ptr::null() };
-    let role = shared.role.lock();
-    let Some(role) = role.unwrap_or_else(PoisonError::into_inner).take() else {
+    let Some(role) = shared.role.lock().take() else {
         // A second main file would be an attached database.
         return ffi::SQLITE_CANTOPEN;
     };

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use sqlrep_core::{
     Cancellation, Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError,
 };
-use sqlrep_env::{Env, UnixMillis};
+use sqlrep_env::{Env, Lock, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
 use sqlrep_replica::{
     CaptureCache, Captured, ChangeCapture, LocalFailure, Replica, leader_stamp, request_seed,
@@ -35,14 +35,10 @@ use sqlrep_sql::{
     SqlSettings, Stop, Writer,
 };
 use sqlrep_store::{Delta, PageNumber, Version};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The state of a machine, shared with its current epoch.
-pub(crate) type SharedState = Arc<Mutex<State>>;
-
-pub(crate) fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
+pub(crate) type SharedState = Arc<Lock<State>>;
 
 /// The configuration that all epochs of a machine share.
 #[derive(Clone)]
@@ -137,7 +133,7 @@ impl PageEpoch {
     /// Starts an epoch at the last applied entry.
     pub(crate) fn begin(id: EpochId, lead: EpochConfig, state: SharedState) -> (Self, StopHandle) {
         let stop = Stop::default();
-        let (metadata, version) = lock(&state).lead();
+        let (metadata, version) = state.lock().lead();
         let Metadata {
             last_stamp,
             counters,
@@ -400,7 +396,7 @@ impl PageEpoch {
         });
         let first = self.encode_next_part()?;
         let parts = first.as_ref().map_or(1, |first| first.parts_left + 1);
-        lock(&self.state).record_sealed(SealedSet {
+        self.state.lock().record_sealed(SealedSet {
             tail,
             version,
             // Assume that each remaining part takes as long as the first.
@@ -572,6 +568,6 @@ impl Drop for PageEpoch {
     fn drop(&mut self) {
         self.writer = None;
         self.lead.replica.keep_writer(None);
-        lock(&self.state).end_epoch();
+        self.state.lock().end_epoch();
     }
 }

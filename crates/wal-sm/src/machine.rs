@@ -1,19 +1,20 @@
 //! The state machine of page mode.
 
-use crate::epoch::{EpochConfig, PageEpoch, SharedState, lock};
+use crate::epoch::{EpochConfig, PageEpoch, SharedState};
 use crate::metadata::Metadata;
 use crate::state::State;
 use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
 use sqlrep_core::{Applied, AppliedState, Committed, EpochId, Interrupt, Mismatch};
+use sqlrep_env::Lock;
 use sqlrep_replica::{CaptureCache, Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, SqlSettings, Stop, Writer};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The page mode state machine of one node.
 pub struct PageMachine {
     replica: Arc<Replica>,
-    lead: Mutex<EpochConfig>,
+    lead: Lock<EpochConfig>,
     /// The apply state, which stays locked while a page set is being applied.
     state: SharedState,
     /// A copy of the counter in `state`, for status requests.
@@ -54,7 +55,7 @@ impl PageMachine {
     /// Fails if this release cannot decode the metadata.
     #[doc(hidden)]
     pub fn for_named(&self, replica: Arc<Replica>) -> Result<Arc<Self>, PageModeError> {
-        let own = self.lead().clone();
+        let own = self.lead.lock().clone();
         Self::unchecked(replica, own.settings, own.part_image_bytes_max)
     }
 
@@ -64,7 +65,7 @@ impl PageMachine {
         part_image_bytes_max: usize,
     ) -> Result<Arc<Self>, PageModeError> {
         let metadata = Metadata::decode(&replica.mode_metadata())?;
-        let state = Arc::new(Mutex::new(State::begin(replica.clone(), metadata)));
+        let state = Arc::new(Lock::new(State::begin(replica.clone(), metadata)));
         let lead = EpochConfig {
             capture_cache: CaptureCache::default(),
             replica: replica.clone(),
@@ -73,7 +74,7 @@ impl PageMachine {
         };
         Ok(Arc::new(Self {
             replica,
-            lead: Mutex::new(lead),
+            lead: Lock::new(lead),
             state,
             mismatches: AtomicU64::new(0),
         }))
@@ -81,17 +82,13 @@ impl PageMachine {
 
     /// Changes the SQL settings of all readers and of future epochs.
     pub fn set_settings(&self, settings: &SqlSettings) {
-        self.lead().settings = settings.clone();
+        self.lead.lock().settings = settings.clone();
         self.replica.set_settings(settings);
-    }
-
-    fn lead(&self) -> MutexGuard<'_, EpochConfig> {
-        self.lead.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a step of applying an entry, and publishes the mismatch counter.
     fn apply<T>(&self, step: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let result = step(&mut state);
         self.mismatches.store(state.mismatches(), Ordering::Relaxed);
         result
@@ -124,7 +121,8 @@ impl Mode for PageMachine {
     }
 
     fn lead(&self, epoch: EpochId) -> (PageEpoch, Box<dyn Interrupt>) {
-        let (epoch, stop_handle) = PageEpoch::begin(epoch, self.lead().clone(), self.state.clone());
+        let (epoch, stop_handle) =
+            PageEpoch::begin(epoch, self.lead.lock().clone(), self.state.clone());
         (epoch, Box::new(stop_handle))
     }
 
@@ -137,15 +135,15 @@ impl Mode for PageMachine {
     }
 
     fn install(&self, sink: Sink) -> Result<(), PageModeError> {
-        lock(&self.state).install(sink)
+        self.state.lock().install(sink)
     }
 
     fn cut(&self) {
-        lock(&self.state).discard();
+        self.state.lock().discard();
     }
 
     fn mismatch(&self) -> Option<Mismatch> {
-        lock(&self.state).take_mismatch()
+        self.state.lock().take_mismatch()
     }
 
     fn checksum_mismatches(&self) -> u64 {
@@ -169,7 +167,7 @@ mod tests {
         let store = Store::open(Options::new(Arc::new(SimulatedDisk::new(1)))).unwrap();
         let replica = Replica::new(store, Env::inline(1), CheckpointPolicy::default());
         let machine = PageMachine::open(Arc::new(replica), SqlSettings::default()).unwrap();
-        let applying = lock(&machine.state);
+        let applying = machine.state.lock();
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(|| sender.send(machine.checksum_mismatches()));

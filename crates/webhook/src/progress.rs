@@ -2,9 +2,9 @@
 
 use crate::Webhook;
 use sqlrep_changes::Cursor;
-use sqlrep_env::{Clock, UnixMillis};
+use sqlrep_env::{Clock, Lock, UnixMillis};
 use sqlrep_service::{ChangeFeed, WebhookStatus};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ pub(crate) struct State {
 pub(crate) struct Progress {
     pub(crate) feed: Arc<dyn ChangeFeed>,
     pub(crate) clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 impl Progress {
@@ -51,13 +51,13 @@ impl Progress {
         Self {
             feed,
             clock,
-            state: Mutex::new(state),
+            state: Lock::new(state),
         }
     }
 
     /// Locks the state, for access that doesn't affect the status.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the time since `time`, or zero if that is in the future.

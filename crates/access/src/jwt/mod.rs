@@ -16,10 +16,10 @@ use claims::Claims;
 use jsonwebtoken::crypto::{CryptoProvider, rust_crypto};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use ring::digest::{SHA256, digest};
-use sqlrep_env::Clock;
+use sqlrep_env::{Clock, Lock};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// Maximum number of cached tokens. A full cache is emptied.
 const CACHED_TOKENS_MAX: usize = 4096;
@@ -114,7 +114,7 @@ impl JwtKeys {
         let load = move || {
             Ok(KeySet {
                 keys: keys::read(&file)?,
-                verified: Mutex::default(),
+                verified: Lock::default(),
             })
         };
         Ok(Self {
@@ -179,13 +179,12 @@ struct KeySet {
     keys: Vec<DecodingKey>,
     /// The tokens that these keys have verified. They are identified by their SHA-256 digests, so
     /// that the duration of a lookup reveals nothing about a token.
-    verified: Mutex<BTreeMap<Vec<u8>, Arc<Claims>>>,
+    verified: Lock<BTreeMap<Vec<u8>, Arc<Claims>>>,
 }
 
 impl KeySet {
     fn verified(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Arc<Claims>>> {
-        // Poisoning is harmless: every entry is valid on its own.
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verified.lock()
     }
 
     fn claims(&self, token: &str) -> Result<Arc<Claims>, JwtRejection> {

@@ -7,12 +7,13 @@
 use super::file::{ACTIVITY, CHANGES, UserTable};
 use super::{Credentials, Permission, Users};
 use crate::databases::DEFAULT_DATABASE;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use sqlrep_env::Lock;
+use std::sync::{Arc, Weak};
 use subtle::ConstantTimeEq;
 
 /// The last successful authorization on one connection.
 #[derive(Default)]
-pub struct AuthCache(Mutex<Option<CachedGrant>>);
+pub struct AuthCache(Lock<Option<CachedGrant>>);
 
 struct CachedGrant {
     /// The version of the users file that granted access. The weak reference prevents a later
@@ -32,11 +33,6 @@ enum Needs {
 }
 
 impl AuthCache {
-    fn last(&self) -> MutexGuard<'_, Option<CachedGrant>> {
-        // Poisoning is harmless: the value is replaced in a single assignment.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the credentials in an `Authorization` header grant all of `needs`. This is a
     /// cached form of [`Users::allow`].
     pub async fn allows(&self, users: &Users, header: &[u8], needs: &'static [Permission]) -> bool {
@@ -96,7 +92,7 @@ impl AuthCache {
                 && last.table.ptr_eq(&table)
                 && last.replicated == replicated
         };
-        if self.last().as_ref().is_some_and(is_same) {
+        if self.0.lock().as_ref().is_some_and(is_same) {
             return true;
         }
         let credentials = Credentials::from_basic_header(header);
@@ -114,7 +110,7 @@ impl AuthCache {
                     .await
             }
         };
-        *self.last() = allowed.then(|| CachedGrant {
+        *self.0.lock() = allowed.then(|| CachedGrant {
             table,
             replicated,
             header: header.into(),

@@ -5,9 +5,9 @@ use super::file::UserTable;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::{Argon2, Params, PasswordHash};
 use ring::hmac;
-use sqlrep_env::Entropy;
+use sqlrep_env::{Entropy, Lock};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Maximum number of concurrent hash verifications, each of which takes 19 MiB.
@@ -50,7 +50,7 @@ fn hash_with(argon2: &Argon2<'_>, password: &str, entropy: &dyn Entropy) -> Stri
 pub(super) struct PasswordChecker {
     key: hmac::Key,
     /// For each user, an HMAC of the stored hash and the password that matched it.
-    cache: Mutex<BTreeMap<String, hmac::Tag>>,
+    cache: Lock<BTreeMap<String, hmac::Tag>>,
     hash_slots: Semaphore,
 }
 
@@ -59,7 +59,7 @@ impl PasswordChecker {
         let secret = [(); 4].map(|()| entropy.next().to_le_bytes());
         Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, secret.as_flattened()),
-            cache: Mutex::default(),
+            cache: Lock::default(),
             hash_slots: Semaphore::new(CONCURRENT_HASHES_MAX),
         }
     }
@@ -122,8 +122,7 @@ impl PasswordChecker {
     }
 
     fn cache(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, hmac::Tag>> {
-        // Poisoning is harmless: no update under this lock can panic halfway.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     fn is_cached(&self, user: &str, cache_input: &str) -> bool {

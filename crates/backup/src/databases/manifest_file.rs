@@ -9,11 +9,11 @@ use crate::store::Store;
 use crate::verify::{VerifyError, read_back};
 use rusqlite::types::Type;
 use rusqlite::{Connection, MAIN_DB, Row, params};
-use sqlrep_env::{Clock, DatabaseId};
+use sqlrep_env::{Clock, DatabaseId, Lock};
 use sqlrep_ltx::{PageSize, Txid};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) const PAGE_BYTES: u32 = 4096;
@@ -31,14 +31,14 @@ pub(crate) async fn download(
     plan: Plan,
     clock: Arc<dyn Clock>,
 ) -> Result<Vec<u8>, VerifyError> {
-    let pages = Arc::new(Mutex::new(BTreeMap::new()));
+    let pages = Arc::new(Lock::new(BTreeMap::new()));
     let shared = pages.clone();
     let visit = move |page: u32, image: &[u8]| {
-        let mut pages = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pages = shared.lock();
         pages.insert(page, image.to_vec());
     };
     read_back(store.clone(), plan, clock, visit).await?;
-    let pages = std::mem::take(&mut *pages.lock().unwrap_or_else(PoisonError::into_inner));
+    let pages = std::mem::take(&mut *pages.lock());
     let image: Vec<u8> = pages.into_values().flatten().collect();
     if image[CHECKSUM] != [0; 4] && image[CHECKSUM] != checksum(&image) {
         return Err(invalid(&**store, "its files don't belong together").into());

@@ -15,11 +15,11 @@ use crate::stamp::Stamp;
 use crate::store::Store;
 use crate::writer::{PageSource, Writer};
 use futures_util::TryFutureExt;
-use sqlrep_env::{Clock, DatabaseId};
+use sqlrep_env::{Clock, DatabaseId, Lock};
 use sqlrep_ltx::{PageSize, Txid};
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Any number of lost files may have followed the required one. If they reappear, the snapshot that
 /// has replaced them must still be the newest file.
@@ -37,7 +37,7 @@ pub struct ManifestWriter {
     writer: Writer,
     manifest: Manifest,
     /// A connection can't be shared, and the lock lets a future borrow this struct.
-    file: Mutex<ManifestFile>,
+    file: Lock<ManifestFile>,
     /// The newest stored file, or `None` if there is no usable one.
     stored: Option<Arc<[u8]>>,
     required: Requirement,
@@ -85,7 +85,7 @@ impl ManifestWriter {
             due: rows()
                 .filter_map(|row| Some((row.due_ms?, row.id)))
                 .collect(),
-            file: Mutex::new(file),
+            file: Lock::new(file),
             changed: BTreeSet::new(),
             is_revised: manifest.revision().is_none(),
             first_revision,
@@ -212,7 +212,7 @@ impl ManifestWriter {
             };
             (self.manifest.settings).insert(Manifest::REVISION.to_owned(), revision.0.to_string());
         }
-        let file = self.file.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.get_mut();
         let image = file.update(
             &self.manifest,
             std::mem::take(&mut self.changed).into_iter(),

@@ -10,10 +10,11 @@ use crate::store::file::database_bytes;
 use crate::store::{Content, FileId, KeyState, Keyring, Level, Listings, Store, StoredFile};
 use async_trait::async_trait;
 use bytes::Bytes;
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 #[derive(Debug)]
 struct EncryptedStore {
@@ -21,7 +22,7 @@ struct EncryptedStore {
     key: BackupKey,
     /// The stored sizes in the latest listing of each level. Some stores reject a range that starts
     /// after the end of a file.
-    sizes: Mutex<BTreeMap<FileId, u64>>,
+    sizes: Lock<BTreeMap<FileId, u64>>,
 }
 
 #[doc(hidden)]
@@ -32,17 +33,12 @@ impl BackupKey {
         Arc::new(EncryptedStore {
             inner,
             key: self.clone(),
-            sizes: Mutex::default(),
+            sizes: Lock::default(),
         })
     }
 }
 
 impl EncryptedStore {
-    fn sizes(&self) -> MutexGuard<'_, BTreeMap<FileId, u64>> {
-        // A missing size is looked up again.
-        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn error(&self, source: impl Into<Box<dyn Error + Send + Sync>>) -> BackupError {
         BackupError::Store {
             place: self.name(),
@@ -52,7 +48,7 @@ impl EncryptedStore {
 
     /// Decrypts a range of a file, and also returns the size of all its contents.
     async fn decrypt(&self, file: FileId, range: Range<u64>) -> Result<(u64, Bytes), BackupError> {
-        let known = self.sizes().get(&file).copied();
+        let known = self.sizes.lock().get(&file).copied();
         if let Some(stored_bytes) = known {
             match self.decrypt_sized(file, stored_bytes, &range).await {
                 // A repair may have replaced the file since it was listed.
@@ -139,7 +135,7 @@ impl Store for EncryptedStore {
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         let files = self.inner.list(level).await?;
-        let mut sizes = self.sizes();
+        let mut sizes = self.sizes.lock();
         sizes.retain(|file, _| file.level != level);
         sizes.extend(files.iter().map(|file| (file.id, file.bytes)));
         Ok(files)
@@ -148,7 +144,7 @@ impl Store for EncryptedStore {
     async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
         let files = self.inner.list_all().await?;
         if let Some(files) = &files {
-            *self.sizes() = files.iter().map(|file| (file.id, file.bytes)).collect();
+            *self.sizes.lock() = files.iter().map(|file| (file.id, file.bytes)).collect();
         }
         Ok(files)
     }
@@ -173,12 +169,12 @@ impl Store for EncryptedStore {
         let content = content.with_expected_bytes(database_bytes(&first).unwrap_or_default());
         let put = |encrypted| self.inner.put(file, unix_ms, encrypted);
         let stored = self.key.upload(&self.name(), first, content, put).await;
-        self.sizes().remove(&file);
+        self.sizes.lock().remove(&file);
         stored
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
-        self.sizes().remove(&file);
+        self.sizes.lock().remove(&file);
         self.inner.delete(file).await
     }
 

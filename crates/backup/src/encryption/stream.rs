@@ -4,20 +4,21 @@ use super::{BackupKey, MAGIC, damage_error, is_encrypted, plaintext_error, rejec
 use crate::error::{BackupError, local};
 use crate::store::{Content, ContentWriter, create_temp_file};
 use bytes::Bytes;
+use sqlrep_env::Lock;
 use std::io::{self, BufReader, Cursor, ErrorKind, Read, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tempfile::NamedTempFile;
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 /// The output of age's writer, which gives no access to its destination until it is finished.
 #[derive(Clone, Default)]
-struct Output(Arc<Mutex<Vec<u8>>>);
+struct Output(Arc<Lock<Vec<u8>>>);
 
 impl Output {
     async fn send(&self, to: &ContentWriter) -> io::Result<()> {
-        let bytes = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let bytes = std::mem::take(&mut *self.0.lock());
         match bytes.is_empty() {
             true => Ok(()),
             false => to.send_chunk(bytes.into()).await,
@@ -27,7 +28,7 @@ impl Output {
 
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut buffer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buffer = self.0.lock();
         buffer.write(bytes)
     }
 

@@ -15,7 +15,8 @@ use object_store::{
     Attributes, Error, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
     PutMultipartOptions, PutOptions, PutPayload,
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use sqlrep_env::Lock;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -118,13 +119,9 @@ pub(crate) struct Bucket {
     pub(super) parts: Parts,
     pub(super) unlisted: Unlisted,
     s3: Option<S3Client>,
-    conditions: Mutex<Conditions>,
+    conditions: Lock<Conditions>,
     /// The keys of this process's multipart uploads in progress.
-    uploading: Mutex<Vec<Path>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    uploading: Lock<Vec<Path>>,
 }
 
 impl Bucket {
@@ -134,8 +131,8 @@ impl Bucket {
             parts: Parts::default(),
             unlisted: Unlisted::default(),
             s3: None,
-            conditions: Mutex::new(Conditions::Enforced),
-            uploading: Mutex::default(),
+            conditions: Lock::new(Conditions::Enforced),
+            uploading: Lock::default(),
         }
     }
 
@@ -143,7 +140,7 @@ impl Bucket {
         Self {
             parts,
             s3: Some(s3),
-            conditions: Mutex::new(conditions),
+            conditions: Lock::new(conditions),
             ..self
         }
     }
@@ -171,7 +168,8 @@ impl Bucket {
         }
         if let Some(s3) = &self.s3 {
             let is_active = |key: &str| {
-                lock(&self.uploading)
+                self.uploading
+                    .lock()
                     .iter()
                     .any(|path| path.as_ref() == key)
             };
@@ -234,7 +232,7 @@ impl Bucket {
         options: PutOptions,
         bytes: PutPayload,
     ) -> Result<bool, Error> {
-        let conditions = *lock(&self.conditions);
+        let conditions = *self.conditions.lock();
         let put = |mode| {
             self.put(
                 path,
@@ -272,7 +270,7 @@ impl Bucket {
     }
 
     fn learn(&self, is_enforced: bool) {
-        *lock(&self.conditions) = if is_enforced {
+        *self.conditions.lock() = if is_enforced {
             Conditions::Enforced
         } else {
             tracing::info!("the store has no conditional writes; checking names before uploads");
@@ -289,7 +287,7 @@ impl Bucket {
     ) -> Result<(), Failure> {
         let options = PutMultipartOptions::from(attributes).with_retry_policy(Arc::new(PartRetry));
         let upload = self.store.put_multipart_opts(path, options).await?;
-        lock(&self.uploading).push(path.clone());
+        self.uploading.lock().push(path.clone());
         let mut guard = UploadGuard {
             bucket: self,
             path,
@@ -337,7 +335,10 @@ struct UploadGuard<'a> {
 
 impl Drop for UploadGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.bucket.uploading).retain(|path| path != self.path);
+        self.bucket
+            .uploading
+            .lock()
+            .retain(|path| path != self.path);
         if let (Some(upload), Ok(runtime)) = (self.upload.take(), Handle::try_current()) {
             runtime.spawn(abort(upload));
         }

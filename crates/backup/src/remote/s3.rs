@@ -22,8 +22,9 @@ use object_store::client::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest::{Context, SHA256};
 use serde::Deserialize;
+use sqlrep_env::Lock;
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The characters that a signed query must encode.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC
@@ -77,7 +78,7 @@ struct Shared {
     http: HttpClient,
     credentials: Provider<AmazonSource>,
     /// The region of the bucket, as far as it is known.
-    region: Mutex<String>,
+    region: Lock<String>,
 }
 
 /// Returns an error that the client doesn't retry.
@@ -91,12 +92,7 @@ impl HttpService for S3Client {
         let digest = self.add_checksums(&mut request).await?;
         let (mut may_move, mut may_refresh) = (true, true);
         loop {
-            let region = self
-                .0
-                .region
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone();
+            let region = self.0.region.lock().clone();
             let (response, secrets) = self.send(request.clone(), &region, &digest).await?;
             if response.status().is_success() {
                 return Ok(response);
@@ -109,7 +105,7 @@ impl HttpService for S3Client {
             match (parts.status.as_u16(), actual) {
                 (301 | 307 | 400, Some(actual)) if may_move => {
                     may_move = false;
-                    let mut known = self.0.region.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut known = self.0.region.lock();
                     actual.clone_into(&mut known);
                 }
                 (400 | 403, _) if may_refresh && body.contains("<Code>ExpiredToken<") => {
@@ -155,7 +151,7 @@ struct ListedUpload {
 impl S3Client {
     pub(crate) fn new(options: S3Options, source: AmazonSource, clients: &Clients) -> Self {
         Self(Arc::new(Shared {
-            region: Mutex::new(options.region.clone()),
+            region: Lock::new(options.region.clone()),
             options,
             http: clients.remote.clone(),
             credentials: Provider::new(source, clients),

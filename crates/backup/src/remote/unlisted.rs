@@ -2,8 +2,8 @@
 //! list an object only seconds after it can be read, and the backup would seem damaged meanwhile.
 
 use object_store::path::Path;
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -14,26 +14,22 @@ const LAG_MAX: Duration = Duration::from_secs(60);
 const OBJECTS_MAX: usize = 10_000;
 
 #[derive(Default)]
-pub(super) struct Unlisted(Mutex<BTreeMap<Path, Instant>>);
+pub(super) struct Unlisted(Lock<BTreeMap<Path, Instant>>);
 
 impl Unlisted {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Path, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add(&self, path: Path) {
-        let mut objects = self.lock();
+        let mut objects = self.0.lock();
         if objects.len() < OBJECTS_MAX {
             objects.insert(path, Instant::now());
         }
     }
 
     pub(super) fn remove(&self, path: &Path) {
-        self.lock().remove(path);
+        self.0.lock().remove(path);
     }
 
     pub(super) fn below(&self, directory: &Path) -> Vec<Path> {
-        let mut objects = self.lock();
+        let mut objects = self.0.lock();
         objects.retain(|_, uploaded| uploaded.elapsed() <= LAG_MAX);
         let paths = objects.keys().filter(|path| path.prefix_matches(directory));
         paths.cloned().collect()

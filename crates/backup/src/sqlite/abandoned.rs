@@ -11,14 +11,14 @@ use crate::monitor::Damage;
 use crate::origin::Origin;
 use crate::store::listing::newest;
 use crate::store::{FileId, Store};
+use sqlrep_env::Lock;
 use sqlrep_ltx::Txid;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Number of uploads that are remembered.
 const UPLOADS_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct Abandoned(Mutex<State>);
+pub(super) struct Abandoned(Lock<State>);
 
 #[derive(Default)]
 struct State {
@@ -29,14 +29,9 @@ struct State {
 }
 
 impl Abandoned {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Every intermediate state is valid.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records an upload that has failed, but may be stored nevertheless.
     pub(super) fn add(&self, file: FileId, origin: Origin) {
-        let uploads = &mut self.state().uploads;
+        let uploads = &mut self.0.lock().uploads;
         uploads.retain(|upload| *upload != (file, origin));
         if uploads.len() == UPLOADS_MAX {
             uploads.remove(0);
@@ -47,7 +42,7 @@ impl Abandoned {
     /// Skips the transaction of `file` if an abandoned upload has the same transaction under
     /// another name. Returns whether it did.
     pub(super) fn skip_if_ambiguous(&self, file: FileId) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let mut files = state.uploads.iter().map(|(other, _)| *other);
         let is_ambiguous = files.any(|other| other.max == file.max && other != file);
         if is_ambiguous {
@@ -59,7 +54,7 @@ impl Abandoned {
     /// Returns the gap that a skipped transaction leaves after transaction `stored`, if any. As
     /// after a lost file, the backup must continue with a snapshot.
     pub(super) fn gap_after(&self, stored: Txid) -> Option<Damage> {
-        let skipped = self.state().skipped;
+        let skipped = self.0.lock().skipped;
         (skipped > stored).then(|| {
             let what = format!("transaction {skipped} was skipped");
             Damage::new(None, skipped, &BackupError::Unknown { what })
@@ -73,7 +68,7 @@ impl Abandoned {
         store: &dyn Store,
         stored: Txid,
     ) -> Result<bool, BackupError> {
-        let mut uploads = self.state().uploads.clone();
+        let mut uploads = self.0.lock().uploads.clone();
         uploads.retain(|(file, _)| file.max > stored);
         if uploads.is_empty() {
             return Ok(false);

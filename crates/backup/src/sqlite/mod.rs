@@ -46,9 +46,9 @@ use ownership::Admission;
 use replicator::{Interrupt, Replicator};
 use retry::{Backoff, RETRY_DELAY_MIN, is_unusable_database};
 use run::{Run, wait_for_shutdown};
-use sqlrep_env::{Env, Retry};
+use sqlrep_env::{Env, Lock, Retry};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -113,7 +113,7 @@ pub async fn replicate_with(
         store,
         tenure: Box::new(|| None),
         abandoned: Abandoned::default(),
-        ownership: Mutex::default(),
+        ownership: Lock::default(),
     };
     let done = Box::pin(run.start_and_replicate()).await;
     done.inspect_err(|error| run.control.report_error(error))

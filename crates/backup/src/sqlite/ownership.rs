@@ -8,7 +8,7 @@
 
 use super::capture::{self, Capture};
 use super::files::Version;
-use super::run::{Ownership, Run, wait_for_shutdown};
+use super::run::{Run, wait_for_shutdown};
 use super::watcher::ChangeWatcher;
 use super::{checksum, identity};
 use crate::error::BackupError;
@@ -22,7 +22,6 @@ use crate::store::listing::list_uploads;
 use crate::succession::{Rejection, RestoreRecord};
 use crate::writer::Writer;
 use sqlrep_ltx::Header;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -58,25 +57,18 @@ fn check(restore: &RestoreRecord, last: &Header) -> Result<(), Rejection> {
 }
 
 impl Run {
-    fn ownership(&self) -> MutexGuard<'_, Ownership> {
-        // Each field is only ever replaced as a whole.
-        self.ownership
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reads the local records, and returns the record of the restore.
     fn load_ownership(&self) -> Result<Option<RestoreRecord>, BackupError> {
         let writer = identity::read_writer(&self.path)?;
         let restore = identity::read_restore(&self.path)?;
-        let mut known = self.ownership();
+        let mut known = self.ownership.lock();
         known.writer = known.writer.or(writer);
         known.restore = restore.or(known.restore.take());
         Ok(known.restore.clone())
     }
 
     fn may_replace(&self, last: &Header) -> bool {
-        let writer = self.ownership().writer;
+        let writer = self.ownership.lock().writer;
         (writer.is_some() && writer == owner_id(last))
             || self.control.takeover.contains(&owner(last))
     }
@@ -100,7 +92,7 @@ impl Run {
         lease: LeaseFile,
     ) -> Result<Admission, BackupError> {
         if self.load_ownership()?.is_none()
-            && self.ownership().writer.is_none()
+            && self.ownership.lock().writer.is_none()
             && let Some(lease) = self.identify(capture, &lease).await?
         {
             return Ok(Admission::Leased(lease));
@@ -254,7 +246,7 @@ impl Run {
         is_resumed: bool,
     ) -> Result<u64, BackupError> {
         let restore = self.load_ownership()?;
-        let mut writer = self.ownership().writer;
+        let mut writer = self.ownership.lock().writer;
         if let Some(last) = last.filter(|last| !self.may_replace(last)) {
             match restore {
                 Some(restore) => {
@@ -278,7 +270,7 @@ impl Run {
             }
         }
         let writer = writer.unwrap_or_else(|| identity::new_writer(&self.env));
-        self.ownership().writer = Some(writer);
+        self.ownership.lock().writer = Some(writer);
         // A full disk must not prevent the backup.
         if identity::read_writer(&self.path)? != Some(writer)
             && let Err(error) = identity::write_writer(&self.path, writer)
@@ -290,7 +282,7 @@ impl Run {
 
     /// Forgets the restore after an upload, which has made this process the owner.
     pub(super) fn finish_succession(&self) {
-        if self.ownership().restore.take().is_some()
+        if self.ownership.lock().restore.take().is_some()
             && let Err(error) = identity::remove_restore(&self.path)
         {
             tracing::warn!(%error, "failed to delete the record of the restore after use");

@@ -5,9 +5,9 @@ use super::control::ReplicateControl;
 use super::options::ReplicateOptions;
 use crate::store::Store;
 use crate::succession::RestoreRecord;
-use sqlrep_env::Env;
+use sqlrep_env::{Env, Lock};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// A copy of the local records. It outlives a replaced directory, and their removal by the
@@ -29,7 +29,7 @@ pub(super) struct Run {
     /// See `LeaseGuard::tenure`.
     pub(super) tenure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
     pub(super) abandoned: Abandoned,
-    pub(super) ownership: Mutex<Ownership>,
+    pub(super) ownership: Lock<Ownership>,
 }
 
 /// Completes when shutdown is requested.

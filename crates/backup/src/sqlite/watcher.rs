@@ -8,10 +8,11 @@
 
 use crate::restore::parent_directory;
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -26,20 +27,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 type Waiters = BTreeMap<OsString, Vec<Arc<Notify>>>;
 
 /// The watcher of the process, while any directory is watched. It is locked before `DIRECTORIES`.
-static WATCHER: Mutex<Option<RecommendedWatcher>> = Mutex::new(None);
+static WATCHER: Lock<Option<RecommendedWatcher>> = Lock::new(None);
 
 /// The watched directories. The watcher's thread needs this lock, so it must not be held during a
 /// call that waits for that thread.
-static DIRECTORIES: Mutex<BTreeMap<PathBuf, Waiters>> = Mutex::new(BTreeMap::new());
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // At worst, a panic leaves an entry that wakes nobody.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+static DIRECTORIES: Lock<BTreeMap<PathBuf, Waiters>> = Lock::new(BTreeMap::new());
 
 fn dispatch(event: notify::Result<Event>) {
     let wake = |waiters: &Vec<Arc<Notify>>| waiters.iter().for_each(|waiter| waiter.notify_one());
-    let directories = lock(&DIRECTORIES);
+    let directories = DIRECTORIES.lock();
     match event {
         Ok(event) if matches!(event.kind, EventKind::Access(_)) => {}
         Ok(event) if !event.need_rescan() => {
@@ -91,12 +87,12 @@ impl ChangeWatcher {
         // Events name a directory by only one of its paths.
         let directory = parent_directory(file).canonicalize()?;
         let name = file.file_name().unwrap_or_default().to_owned();
-        let mut watcher = lock(&WATCHER);
+        let mut watcher = WATCHER.lock();
         let watcher = match &mut *watcher {
             Some(watcher) => watcher,
             none => none.insert(notify::recommended_watcher(dispatch)?),
         };
-        let mut directories = lock(&DIRECTORIES);
+        let mut directories = DIRECTORIES.lock();
         let waiters = directories.entry(directory.clone()).or_default();
         let waiters = waiters.entry(name.clone()).or_default();
         waiters.push(self.changed.clone());
@@ -120,7 +116,7 @@ impl ChangeWatcher {
 
     /// Unregisters a file. Returns whether it was the last one in its directory.
     fn remove(&self, directory: &Path, name: &OsString) -> bool {
-        let mut directories = lock(&DIRECTORIES);
+        let mut directories = DIRECTORIES.lock();
         let Some(files) = directories.get_mut(directory) else {
             return false;
         };
@@ -136,7 +132,7 @@ impl ChangeWatcher {
 
 impl Drop for ChangeWatcher {
     fn drop(&mut self) {
-        let mut watcher = lock(&WATCHER);
+        let mut watcher = WATCHER.lock();
         for (directory, name) in &self.files {
             // The watch of a removed directory has ended already.
             if self.remove(directory, name)
@@ -145,7 +141,7 @@ impl Drop for ChangeWatcher {
                 tracing::debug!(%error, "failed to stop watching a directory");
             }
         }
-        let is_unused = lock(&DIRECTORIES).is_empty();
+        let is_unused = DIRECTORIES.lock().is_empty();
         if is_unused {
             *watcher = None;
         }

@@ -17,12 +17,12 @@ use crate::report::{Rounds, Row, Target};
 use crate::slice::{Slice, measure, micros};
 use crate::store::READ;
 use crate::{BenchError, Report, cpu};
-use sqlrep_env::{Clock, Moment};
+use sqlrep_env::{Clock, Lock, Moment};
 use sqlrep_replica::LocalReader;
 use sqlrep_sql::{Outcome, Parameter, ReadLimits, Request, Value};
 use sqlrep_vfs::rusqlite::Connection;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
@@ -84,8 +84,8 @@ fn local(
 struct Plain {
     runtime: Runtime,
     clock: Arc<dyn Clock>,
-    reader: Arc<Mutex<Connection>>,
-    writers: Vec<Arc<Mutex<Connection>>>,
+    reader: Arc<Lock<Connection>>,
+    writers: Vec<Arc<Lock<Connection>>>,
 }
 
 impl Plain {
@@ -100,10 +100,10 @@ impl Plain {
             for sql in tables() {
                 writer.execute_batch(&sql)?;
             }
-            writers.push(Arc::new(Mutex::new(writer)));
+            writers.push(Arc::new(Lock::new(writer)));
         }
         let reader = plain::open(&path(0), "OFF")?;
-        let reader = Arc::new(Mutex::new(reader));
+        let reader = Arc::new(Lock::new(reader));
         Ok(Self {
             runtime,
             clock,
@@ -122,13 +122,13 @@ impl Plain {
                     let (writer, clock) = (writer.clone(), self.clock.clone());
                     let first = first + number * JOB_NUMBER_STRIDE;
                     tokio::task::spawn_blocking(move || {
-                        burn(&lock(&writer), &*clock, (until, share), first)
+                        burn(&writer.lock(), &*clock, (until, share), first)
                     })
                 })
                 .collect();
             let (reader, clock) = (self.reader.clone(), self.clock.clone());
             let read = tokio::task::spawn_blocking(move || {
-                let reader = lock(&reader);
+                let reader = reader.lock();
                 let mut select = reader.prepare_cached(SELECT)?;
                 reads(&*clock, slice, |id| {
                     let _text: String = select.query_row([id], |row| row.get(0))?;
@@ -145,10 +145,6 @@ impl Plain {
 }
 
 const NO_PANIC: &str = "a reader or writer thread panicked";
-
-fn lock(connection: &Mutex<Connection>) -> std::sync::MutexGuard<'_, Connection> {
-    connection.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Writes until the deadline, sleeping whenever the thread has exceeded its share of a processor.
 fn burn(

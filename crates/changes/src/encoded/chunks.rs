@@ -4,9 +4,10 @@
 //! is full, and never waits for anything else. It needs no runtime, and no thread while suspended.
 
 use crate::{ChangesError, Position};
+use sqlrep_env::Lock;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 /// Size at which a chunk ends.
@@ -26,11 +27,11 @@ pub struct Chunk {
 
 /// The chunk that a suspended producer has completed.
 #[derive(Clone, Default)]
-struct Handoff(Arc<Mutex<Option<Chunk>>>);
+struct Handoff(Arc<Lock<Option<Chunk>>>);
 
 impl Handoff {
     fn lock(&self) -> MutexGuard<'_, Option<Chunk>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

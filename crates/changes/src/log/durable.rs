@@ -4,7 +4,7 @@ use super::record::{self, Manifest};
 use super::segment::{self, Frame, Frames, Place};
 use super::state::{State, Tail};
 use super::write::Writer;
-use super::{ChangeLog, DIRECTORY, lock};
+use super::{ChangeLog, DIRECTORY};
 use crate::{ChangesError, Cursor, EntryChanges};
 use sqlrep_disk::{DiskError, OpenMode};
 use std::ops::Range;
@@ -26,7 +26,7 @@ impl ChangeLog {
     ///
     /// Fails on a disk error. The log remains usable, and what it couldn't store becomes a hole.
     pub fn sync(&self) -> Result<(), ChangesError> {
-        self.report(self.sync_all(&mut lock(&self.syncer)))
+        self.report(self.sync_all(&mut self.syncer.lock()))
     }
 
     /// Stores a range that was fetched from another node. `entries` are all entries with events
@@ -63,11 +63,11 @@ impl ChangeLog {
             .iter()
             .filter_map(|(id, it)| Frame::of(*id, it))
             .collect();
-        let mut writer = lock(&self.writer);
-        let through = through.min(lock(&self.state).head);
+        let mut writer = self.writer.lock();
+        let through = through.min(self.state.lock().head);
         let stored = self.store(&mut writer, after, through, &frames);
         drop(writer);
-        self.report(stored.and_then(|()| self.sync_all(&mut lock(&self.syncer))))
+        self.report(stored.and_then(|()| self.sync_all(&mut self.syncer.lock())))
     }
 
     /// Deletes everything except the delivered cursor.
@@ -77,7 +77,7 @@ impl ChangeLog {
     /// Fails on a disk error. The log is empty nevertheless, and deletes the old files before it
     /// writes new ones, but a restart until then may find some of the old files.
     pub fn clear(&self) -> Result<(), ChangesError> {
-        self.report(self.wipe(&mut lock(&self.syncer), &mut lock(&self.writer)))
+        self.report(self.wipe(&mut self.syncer.lock(), &mut self.writer.lock()))
     }
 
     /// Deletes the entries after `index`, because the log continues there with other entries.
@@ -87,8 +87,8 @@ impl ChangeLog {
     /// Fails on a disk error. The entries are gone nevertheless, possibly with earlier ones, but a
     /// restart may find them again.
     pub fn truncate_after(&self, index: u64) -> Result<(), ChangesError> {
-        let (mut syncer, mut writer) = (lock(&self.syncer), lock(&self.writer));
-        if lock(&self.state).start > Some(index) || index == 0 {
+        let (mut syncer, mut writer) = (self.syncer.lock(), self.writer.lock());
+        if self.state.lock().start > Some(index) || index == 0 {
             return self.report(self.wipe(&mut syncer, &mut writer));
         }
         let flushed = self.flush(&mut writer);
@@ -106,8 +106,8 @@ impl ChangeLog {
     ///
     /// Fails on a disk error. A restart then finds this cursor or an earlier one.
     pub fn set_delivered(&self, cursor: Cursor) -> Result<(), ChangesError> {
-        let mut syncer = lock(&self.syncer);
-        if !lock(&self.state).is_on() {
+        let mut syncer = self.syncer.lock();
+        if !self.state.lock().is_on() {
             return Ok(());
         }
         self.store_delivered(&mut syncer, cursor)
@@ -119,7 +119,7 @@ impl ChangeLog {
     ///
     /// Fails on a disk error.
     pub fn ensure_delivered(&self, cursor: Cursor) -> Result<(), ChangesError> {
-        let mut syncer = lock(&self.syncer);
+        let mut syncer = self.syncer.lock();
         match self.delivered() {
             Some(_) => Ok(()),
             None => self.store_delivered(&mut syncer, cursor),
@@ -127,21 +127,21 @@ impl ChangeLog {
     }
 
     fn store_delivered(&self, syncer: &mut Syncer, cursor: Cursor) -> Result<(), ChangesError> {
-        *lock(&self.delivered) = Some(cursor);
+        *self.delivered.lock() = Some(cursor);
         let bytes = record::encode_delivered(cursor);
         record::replace(&*self.disk, record::DELIVERED_FILE, &bytes)?;
         Ok(self.sync_names(syncer)?)
     }
 
     fn wipe(&self, syncer: &mut Syncer, writer: &mut Writer) -> Result<(), DiskError> {
-        *lock(&self.state) = State::default();
+        *self.state.lock() = State::default();
         syncer.manifest.clear();
         writer.must_wipe = true;
         self.delete_garbage(writer)
     }
 
     fn cut(&self, writer: &mut Writer, index: u64) -> Result<(), DiskError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.tail = Tail::default();
         state.head = state.head.min(index);
         state.lost.retain_mut(|[after, through]| {
@@ -184,7 +184,7 @@ impl ChangeLog {
             file.set_len(valid.offset)?;
             file.sync()
         });
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some((after, segment)) = state.find(number) else {
             return cut;
         };
@@ -200,9 +200,9 @@ impl ChangeLog {
     }
 
     fn sync_all(&self, syncer: &mut Syncer) -> Result<(), DiskError> {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         let flushed = self.flush(&mut writer);
-        if writer.must_wipe || !lock(&self.state).is_on() {
+        if writer.must_wipe || !self.state.lock().is_on() {
             return flushed;
         }
         drop(writer);
@@ -212,7 +212,7 @@ impl ChangeLog {
 
     fn sync_segments(&self, syncer: &mut Syncer) -> Result<(), DiskError> {
         let (mut unsynced, mut has_new) = (Vec::new(), false);
-        for segment in lock(&self.state).segments.values_mut() {
+        for segment in self.state.lock().segments.values_mut() {
             if segment.durable < segment.end {
                 has_new |= segment.durable == segment.first();
                 unsynced.push((segment.number, segment.file.clone(), segment.end));
@@ -227,7 +227,7 @@ impl ChangeLog {
         for (number, file, end) in unsynced {
             let open = || self.disk.open(&segment::path(number), OpenMode::Existing);
             let synced = file.map_or_else(open, Ok).and_then(|file| file.sync());
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let Some((_, segment)) = state.find(number) else {
                 continue;
             };
@@ -244,7 +244,7 @@ impl ChangeLog {
     }
 
     fn sync_manifest(&self, syncer: &mut Syncer) -> Result<(), DiskError> {
-        let manifest = lock(&self.state).manifest().encode();
+        let manifest = self.state.lock().manifest().encode();
         if manifest != syncer.manifest {
             syncer.manifest.clear();
             record::replace(&*self.disk, Manifest::FILE, &manifest)?;

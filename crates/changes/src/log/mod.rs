@@ -26,9 +26,10 @@ use crate::{ChangesError, Cursor, EntryChanges};
 use durable::Syncer;
 use segment::{Frame, LARGE_BYTES};
 use sqlrep_disk::{Disk, DiskError};
+use sqlrep_env::Lock;
 use state::{State, Tail};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use write::Writer;
 
 const DIRECTORY: &str = "changes";
@@ -121,14 +122,10 @@ pub struct ChangeLog {
     disk: Arc<dyn Disk>,
     sizes: Sizes,
     // The locks are acquired in this order. Only the first two are held during I/O.
-    syncer: Mutex<Syncer>,
-    writer: Mutex<Writer>,
-    state: Mutex<State>,
-    delivered: Mutex<Option<Cursor>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    syncer: Lock<Syncer>,
+    writer: Lock<Writer>,
+    state: Lock<State>,
+    delivered: Lock<Option<Cursor>>,
 }
 
 impl ChangeLog {
@@ -153,13 +150,13 @@ impl ChangeLog {
         let log = Self {
             disk,
             sizes: Sizes::new(bytes_max),
-            syncer: Mutex::default(),
-            writer: Mutex::new(Writer {
+            syncer: Lock::default(),
+            writer: Lock::new(Writer {
                 last_number,
                 must_wipe: names.is_err(),
             }),
-            state: Mutex::new(state),
-            delivered: Mutex::new(delivered),
+            state: Lock::new(state),
+            delivered: Lock::new(delivered),
         };
         log.note(names.as_ref().err());
         log
@@ -180,7 +177,7 @@ impl ChangeLog {
     #[doc(hidden)]
     pub fn append_for(&self, database: u64, previous: u64, changes: &EntryChanges) {
         let (index, frame) = (changes.index, Frame::of(database, changes));
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_missing = |(after, ..): (u64, u64, bool)| after < index;
         if index <= state.head && !state.missing(previous).next().is_some_and(is_missing) {
             return;
@@ -188,7 +185,7 @@ impl ChangeLog {
         if state.tail.through != previous {
             drop(state);
             self.write_tail();
-            state = lock(&self.state);
+            state = self.state.lock();
             state.tail = Tail::at(previous.min(index.saturating_sub(1)));
         }
         let is_large = frame.as_ref().map(Frame::size) > Some(LARGE_BYTES);
@@ -197,7 +194,7 @@ impl ChangeLog {
         if state.tail.unwritten >= self.sizes.write {
             drop(state);
             self.write_tail();
-            state = lock(&self.state);
+            state = self.state.lock();
         }
         // A slow consumer would keep a large frame in memory, so it must find the frame on disk.
         if is_large && state.first_unwritten(state.tail.after, index).is_none() {
@@ -209,7 +206,7 @@ impl ChangeLog {
     /// Records that the entry at `index` turned the feed on, and drops all earlier events. Does
     /// nothing if the feed is known to have been turned on later.
     pub fn turn_on(&self, index: u64) {
-        lock(&self.state).raise_start(index);
+        self.state.lock().raise_start(index);
     }
 
     /// Records that the feed is off after the entry at `index`, and [clears](Self::clear) the log.
@@ -219,7 +216,7 @@ impl ChangeLog {
     ///
     /// See [`clear`](Self::clear).
     pub fn turn_off(&self, index: u64) -> Result<(), ChangesError> {
-        if lock(&self.state).start > Some(index) {
+        if self.state.lock().start > Some(index) {
             return Ok(());
         }
         self.clear()
@@ -228,13 +225,13 @@ impl ChangeLog {
     /// Records that the node has reached `index` without applying the entries, so that everything
     /// up to `index` that isn't covered is a hole.
     pub fn skip_to(&self, index: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.head = state.head.max(index);
     }
 
     /// Expires the events up to `index`. Does nothing while the feed is off.
     pub fn adopt_floor(&self, index: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_on() {
             state.raise_floor(index);
         }
@@ -243,7 +240,7 @@ impl ChangeLog {
     /// Returns the holes as pairs of `after` and `through`, oldest first.
     #[must_use]
     pub fn holes(&self) -> Vec<(u64, u64)> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let holes = state.missing(0).filter(|(_, _, is_lost)| !is_lost);
         holes.map(|(after, through, _)| (after, through)).collect()
     }
@@ -251,30 +248,30 @@ impl ChangeLog {
     /// Records that no node has the entries that are missing in a range. They are then no longer a
     /// hole, but can still be filled.
     pub fn close_as_lost(&self, after: u64, through: u64) {
-        lock(&self.state).mark_lost(after, through);
+        self.state.lock().mark_lost(after, through);
     }
 
     /// Returns the cursor that was last passed to [`set_delivered`](Self::set_delivered).
     #[must_use]
     pub fn delivered(&self) -> Option<Cursor> {
-        *lock(&self.delivered)
+        *self.delivered.lock()
     }
 
     /// Returns a summary of the log.
     #[must_use]
     pub fn status(&self) -> LogStatus {
-        lock(&self.state).status()
+        self.state.lock().status()
     }
 
     fn write_tail(&self) {
-        let written = self.flush(&mut lock(&self.writer));
+        let written = self.flush(&mut self.writer.lock());
         self.note(written.as_ref().err());
     }
 
     /// Publishes the outcome of a write, and logs the first of consecutive failures.
     fn note(&self, error: Option<&DiskError>) {
         let failure = error.map(DiskError::to_string);
-        let earlier = std::mem::replace(&mut lock(&self.state).failure, failure);
+        let earlier = std::mem::replace(&mut self.state.lock().failure, failure);
         if let (None, Some(error)) = (earlier, error) {
             tracing::warn!(%error, "failed to store changes; the change log may have holes");
         }

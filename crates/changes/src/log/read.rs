@@ -2,7 +2,7 @@
 
 use super::segment::{self, BLOCK_BYTES, Frame, Frames, Place, StoredFrame};
 use super::state::{Location, Tail};
-use super::{ChangeLog, LogRead, lock};
+use super::{ChangeLog, LogRead};
 use crate::ChangesError;
 use crate::encoded::{EncodedEntry, EncodedRead};
 use sqlrep_disk::{Disk, DiskError, OpenMode};
@@ -86,7 +86,7 @@ impl ChangeLog {
     pub fn read_encoded(&self, after: u64, bytes_max: usize) -> Result<EncodedRead, ChangesError> {
         let mut batch = Batch::new(after, bytes_max);
         while batch.bytes_left > 0 {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             match state.locate(batch.through) {
                 Location::Absent(reason) if batch.through == after => return Ok(reason.into()),
                 Location::Absent(_) => break,
@@ -118,7 +118,7 @@ impl ChangeLog {
     #[must_use]
     pub fn read_encoded_buffered(&self, after: u64, bytes_max: usize) -> Option<EncodedRead> {
         let mut batch = Batch::new(after, bytes_max);
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let frames = match state.locate(after) {
             Location::Absent(reason) => return Some(reason.into()),
             Location::Segment(_) => return None,
@@ -160,7 +160,7 @@ impl ChangeLog {
             }
             if frames.place.offset >= remembered.offset + BLOCK_BYTES {
                 remembered = frames.place;
-                if let Some((_, segment)) = lock(&self.state).find(number) {
+                if let Some((_, segment)) = self.state.lock().find(number) {
                     segment.remember(remembered);
                 }
             }
@@ -170,7 +170,7 @@ impl ChangeLog {
 
     /// Removes the frames after `valid`, or all frames, from the coverage.
     fn give_up(&self, number: u64, valid: Option<Place>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // The segment may have expired while it was being read.
         let Some((_, segment)) = state.find(number) else {
             return;

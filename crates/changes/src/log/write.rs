@@ -3,7 +3,7 @@
 use super::record::Manifest;
 use super::segment::{self, Frame, HEADER_BYTES, Header, LARGE_BYTES, Place};
 use super::state::{Segment, State};
-use super::{ChangeLog, DIRECTORY, lock, recovery};
+use super::{ChangeLog, DIRECTORY, recovery};
 use sqlrep_disk::{DiskError, File, OpenMode};
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl ChangeLog {
     /// Writes the part of the tail that no segment holds, including what earlier calls failed to
     /// write.
     pub(super) fn flush(&self, writer: &mut Writer) -> Result<(), DiskError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.tail.unwritten = 0;
         let through = state.tail.through;
         let unwritten = state.first_unwritten(state.tail.after, through);
@@ -48,7 +48,7 @@ impl ChangeLog {
     ) -> Result<(), DiskError> {
         self.delete_garbage(writer)?;
         loop {
-            let Some((from, to)) = lock(&self.state).first_unwritten(after, through) else {
+            let Some((from, to)) = self.state.lock().first_unwritten(after, through) else {
                 return Ok(());
             };
             let count = |index| frames.partition_point(|frame| frame.index <= index);
@@ -70,7 +70,7 @@ impl ChangeLog {
         after: u64,
         frame: &Frame,
     ) -> Result<Option<Target>, DiskError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some((_, previous)) = state.segments.range_mut(..after).next_back()
             && previous.end.index == after
             && let (Some(capacity), Some(file)) = (previous.capacity, &previous.file)
@@ -103,7 +103,7 @@ impl ChangeLog {
         let number = writer.last_number;
         self.disk.create_dir(DIRECTORY)?;
         let file = self.disk.open(&segment::path(number), OpenMode::New);
-        let file = file.inspect_err(|_| lock(&self.state).garbage.push(number))?;
+        let file = file.inspect_err(|_| self.state.lock().garbage.push(number))?;
         let header = Header {
             number,
             after,
@@ -171,7 +171,7 @@ impl ChangeLog {
         if written.is_ok() {
             target.file.write_back(target.offset..offset);
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if target.offset == 0 {
             let mut segment = Segment::new(number, after);
             (segment.capacity, segment.file) = (Some(target.capacity), Some(target.file));
@@ -205,11 +205,11 @@ impl ChangeLog {
             writer.must_wipe = false;
         }
         loop {
-            let Some(number) = lock(&self.state).garbage.pop() else {
+            let Some(number) = self.state.lock().garbage.pop() else {
                 return Ok(());
             };
             let removed = self.disk.remove(&segment::path(number));
-            removed.inspect_err(|_| lock(&self.state).garbage.push(number))?;
+            removed.inspect_err(|_| self.state.lock().garbage.push(number))?;
         }
     }
 }

@@ -8,11 +8,11 @@
 
 use crate::exit::Exit;
 use crate::output::{logging, secrets};
+use sqlrep_env::Lock;
 use std::io::{self, ErrorKind, IsTerminal, Write};
-use std::sync::{Mutex, PoisonError};
 
 /// Width of the transient line on the screen. The lock is held while a message is written.
-static TRANSIENT_COLUMNS: Mutex<usize> = Mutex::new(0);
+static TRANSIENT_COLUMNS: Lock<usize> = Lock::new(0);
 
 pub(crate) fn out(text: &str) -> io::Result<()> {
     ignore_broken_pipe(write(&mut stdout(), text))
@@ -111,9 +111,7 @@ pub(crate) fn closing_note(line: &str) {
 }
 
 fn write_note(text: &str, transient_columns: usize) {
-    let mut shown = TRANSIENT_COLUMNS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut shown = TRANSIENT_COLUMNS.lock();
     let blank = match std::mem::replace(&mut *shown, transient_columns) {
         0 => String::new(),
         columns => " ".repeat(columns) + "\r",

@@ -16,8 +16,8 @@ use crate::cluster::membership::ADDRESS_BYTES_MAX;
 use crate::peers::NodeInfo;
 use crate::raft::Addresses;
 use crate::{ClusterId, DirectoryId, NodeId, Peer};
+use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// Maximum number of reported addresses waiting to be probed.
@@ -35,19 +35,14 @@ struct Inner {
 /// The addresses at which this node looks for members.
 #[derive(Default)]
 pub(crate) struct AddressBook {
-    inner: Mutex<Inner>,
+    inner: Lock<Inner>,
     new_address: Notify,
 }
 
 impl AddressBook {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets this node's own address and its configured join addresses.
     pub(crate) fn begin(&self, own: &str, join: &[String]) {
-        let mut book = self.lock();
+        let mut book = self.inner.lock();
         book.own = own.to_owned();
         book.join = join.iter().filter(|other| *other != own).cloned().collect();
     }
@@ -61,7 +56,7 @@ impl AddressBook {
         peer: &Peer,
     ) {
         if known.directory == peer.directory && addresses.of(node, known).raft != peer.raft {
-            self.schedule_probe(&mut self.lock(), &peer.raft);
+            self.schedule_probe(&mut self.inner.lock(), &peer.raft);
         }
     }
 
@@ -88,7 +83,7 @@ impl AddressBook {
         addresses: &Addresses,
         members: &BTreeMap<NodeId, Peer>,
     ) -> Vec<String> {
-        let mut book = self.lock();
+        let mut book = self.inner.lock();
         let reported = std::mem::take(&mut book.reported);
         let found = addresses.all().into_iter();
         let known = members.values().map(|peer| peer.raft.clone());
@@ -137,7 +132,7 @@ impl AddressBook {
     /// Returns whether `address`, where the node of `info` responded, can't lead to other members.
     /// A join list with an entry for each of the `others` names them individually.
     fn is_exclusive(&self, address: &str, info: &NodeInfo, others: usize) -> bool {
-        let book = self.lock();
+        let book = self.inner.lock();
         let is_listed =
             book.join.len() >= others.max(2) && book.join.iter().any(|it| it == address);
         !has_host_name(address) || info.owns_address(address) || is_listed
@@ -157,7 +152,7 @@ impl AddressBook {
         for (id, peer) in infos.flat_map(|info| &info.members).chain(advertised) {
             let ours = members.get(id);
             let ours = ours.is_some_and(|known| known.directory == peer.directory);
-            let mut book = self.lock();
+            let mut book = self.inner.lock();
             // The results for a join address may be listed under its IP addresses.
             let was_probed = book.join.contains(&peer.raft)
                 || probes.iter().any(|probe| probe.address == peer.raft);

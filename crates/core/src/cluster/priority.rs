@@ -10,7 +10,7 @@ use crate::write::{Pause, Writer};
 use crate::{EntryId, NodeId, StateMachine};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -71,8 +71,7 @@ impl<M: StateMachine> Membership<M> {
     }
 
     fn take_disconnected(&self) -> BTreeSet<NodeId> {
-        let nodes = self.raft.shared.disconnected.lock();
-        std::mem::take(&mut nodes.unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.raft.shared.disconnected.lock())
     }
 
     /// Returns the voters that are preferred to this leader, have the entry `committed`, are in

@@ -1,14 +1,15 @@
 //! A minimal in-memory implementation of [`LogStore`].
 
 use crate::{Done, Entry, EntryId, LogIndex, LogState, LogStore, StorageError, Vote};
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// An in-memory log for tests and examples. Appended entries count as durable immediately, but are
 /// lost when the process exits. Clones share the log.
 #[derive(Clone, Default)]
-pub struct MemoryLog(Arc<Mutex<State>>);
+pub struct MemoryLog(Arc<Lock<State>>);
 
 /// Invariant: the indexes in `entries` are consecutive and start directly after `purged`.
 #[derive(Default)]
@@ -52,22 +53,17 @@ impl State {
 }
 
 impl MemoryLog {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: a test that hit the assertion in `push` has already failed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the number of entries in the log.
     #[must_use]
     pub fn entries(&self) -> usize {
-        self.lock().entries.len()
+        self.0.lock().entries.len()
     }
 }
 
 impl LogStore for MemoryLog {
     fn bytes_behind(&self, index: Option<LogIndex>) -> u64 {
         let next = index.map_or(LogIndex(0), LogIndex::next);
-        let state = self.lock();
+        let state = self.0.lock();
         state
             .entries
             .range(next..)
@@ -76,7 +72,7 @@ impl LogStore for MemoryLog {
     }
 
     fn state(&self) -> LogState {
-        let state = self.lock();
+        let state = self.0.lock();
         let last = state.last();
         LogState {
             purged: state.purged,
@@ -88,7 +84,7 @@ impl LogStore for MemoryLog {
 
     fn read(&self, range: Range<LogIndex>, bytes_max: usize, done: Done<Vec<Entry>>) {
         let found = {
-            let state = self.lock();
+            let state = self.0.lock();
             match state.purged.filter(|purged| range.start <= purged.index) {
                 Some(purged) if range.start < range.end => Err(StorageError::Purged { purged }),
                 _ => Ok(bounded(&state.entries, range, bytes_max)),
@@ -99,40 +95,40 @@ impl LogStore for MemoryLog {
 
     fn append(&self, entries: Vec<Entry>, done: Done<()>) {
         {
-            let mut state = self.lock();
+            let mut state = self.0.lock();
             entries.into_iter().for_each(|entry| state.push(entry));
         }
         done(Ok(()));
     }
 
     fn save_vote(&self, vote: Vote, done: Done<()>) {
-        self.lock().vote = Some(vote);
+        self.0.lock().vote = Some(vote);
         done(Ok(()));
     }
 
     fn truncate_after(&self, last: Option<EntryId>, done: Done<()>) {
         {
             let first = last.map_or(LogIndex(0), |id| id.index.next());
-            self.lock().entries.split_off(&first);
+            self.0.lock().entries.split_off(&first);
         }
         done(Ok(()));
     }
 
     fn purge(&self, upto: EntryId, done: Done<()>) {
-        self.lock().purge(upto);
+        self.0.lock().purge(upto);
         done(Ok(()));
     }
 
     fn save_committed(&self, committed: Option<EntryId>) {
-        self.lock().committed = committed;
+        self.0.lock().committed = committed;
     }
 
     fn set_floor(&self, floor: Option<LogIndex>) {
-        self.lock().floor = floor;
+        self.0.lock().floor = floor;
     }
 
     fn durable(&self) -> Option<EntryId> {
-        self.lock().last()
+        self.0.lock().last()
     }
 }
 

@@ -14,11 +14,11 @@ use crate::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_env::Env;
+use sqlrep_env::{Env, Lock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ type Arrival = (NodeId, Lane, Link);
 
 /// A network that connects members within one process. Clones share the network.
 #[derive(Clone, Default)]
-pub struct MemoryNetwork(Arc<Mutex<NetworkState>>);
+pub struct MemoryNetwork(Arc<Lock<NetworkState>>);
 
 #[derive(Default)]
 struct NetworkState {
@@ -77,8 +77,7 @@ pub struct ChannelTransport {
 
 impl MemoryNetwork {
     fn network(&self) -> MutexGuard<'_, NetworkState> {
-        // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Attaches `node` at its [default address](Self::peer), matching any directory id. This

@@ -2,12 +2,12 @@
 //! [`StateMachine`](crate::StateMachine) contract for a state that is small enough to clone.
 
 use crate::{AppliedState, EntryId, SnapshotKind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use sqlrep_env::Lock;
 
 /// Holds the applied, prepared and durable versions of a state `S`. As with
 /// [`MemoryLog`](super::MemoryLog), "durable" data lasts only as long as the process.
 #[derive(Default)]
-pub struct MemoryState<S>(Mutex<Inner<S>>);
+pub struct MemoryState<S>(Lock<Inner<S>>);
 
 #[derive(Default)]
 struct Inner<S> {
@@ -17,20 +17,15 @@ struct Inner<S> {
 }
 
 impl<S: Clone> MemoryState<S> {
-    fn lock(&self) -> MutexGuard<'_, Inner<S>> {
-        // Ignore poisoning: a test that hit the assertion in `finish` has already failed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a copy of the applied value.
     #[must_use]
     pub fn state(&self) -> S {
-        self.lock().applied.0.clone()
+        self.0.lock().applied.0.clone()
     }
 
     /// Sets the value that the next [`finish`](Self::finish) makes visible.
     pub fn prepare(&self, next: S) {
-        self.lock().next = Some(next);
+        self.0.lock().next = Some(next);
     }
 
     /// Makes `end` the applied state, with the prepared value if there is one.
@@ -39,7 +34,7 @@ impl<S: Clone> MemoryState<S> {
     ///
     /// Panics if an entry is applied twice.
     pub fn finish(&self, end: AppliedState) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         assert!(
             end.id > inner.applied.1.id,
             "an entry must only be applied once"
@@ -53,20 +48,20 @@ impl<S: Clone> MemoryState<S> {
     /// Returns the applied state.
     #[must_use]
     pub fn applied(&self) -> AppliedState {
-        self.lock().applied.1.clone()
+        self.0.lock().applied.1.clone()
     }
 
     /// Returns the durable state.
     #[must_use]
     pub fn durable(&self) -> AppliedState {
-        self.lock().durable.1.clone()
+        self.0.lock().durable.1.clone()
     }
 
     /// Makes the applied state durable, unless it is after `log_durable`. Returns the durable
     /// state.
     #[must_use]
     pub fn checkpoint(&self, log_durable: EntryId) -> AppliedState {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         if inner.applied.1.id <= Some(log_durable) {
             inner.durable = inner.applied.clone();
         }
@@ -76,7 +71,7 @@ impl<S: Clone> MemoryState<S> {
     /// Returns the selected value and its applied state, or `None` before the first entry.
     #[must_use]
     pub fn at(&self, kind: SnapshotKind) -> Option<(S, AppliedState)> {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let (state, end) = match kind {
             SnapshotKind::Durable => inner.durable.clone(),
             SnapshotKind::Newest => inner.applied.clone(),
@@ -86,7 +81,7 @@ impl<S: Clone> MemoryState<S> {
 
     /// Replaces all versions with a received snapshot.
     pub fn install(&self, state: S, end: AppliedState) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.next = None;
         inner.applied = (state, end);
         inner.durable = inner.applied.clone();

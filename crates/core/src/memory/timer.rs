@@ -3,9 +3,9 @@
 //!
 //! The caller must pause the clock. With a running clock, events are delayed by scheduling latency.
 
-use sqlrep_env::Timer;
+use sqlrep_env::{Lock, Timer};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ struct Schedule {
 /// A timer that follows the clock of the tokio runtime in which it was created.
 pub struct RuntimeTimer {
     start: Instant,
-    schedule: Mutex<Schedule>,
+    schedule: Lock<Schedule>,
     changed: Notify,
 }
 
@@ -36,7 +36,7 @@ impl RuntimeTimer {
     pub fn begin() -> Arc<Self> {
         let timer = Arc::new(Self {
             start: Instant::now(),
-            schedule: Mutex::default(),
+            schedule: Lock::default(),
             changed: Notify::new(),
         });
         let own = timer.clone();
@@ -44,13 +44,9 @@ impl RuntimeTimer {
         timer
     }
 
-    fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn run(&self) {
         loop {
-            let first = self.schedule().events.keys().next().copied();
+            let first = self.schedule.lock().events.keys().next().copied();
             let Some((due, number)) = first else {
                 self.changed.notified().await;
                 continue;
@@ -63,7 +59,7 @@ impl RuntimeTimer {
                 }
                 continue;
             }
-            let event = self.schedule().events.remove(&(due, number));
+            let event = self.schedule.lock().events.remove(&(due, number));
             event.expect("only this task removes events")();
         }
     }
@@ -76,7 +72,7 @@ impl Timer for RuntimeTimer {
 
     fn after(&self, delay: Duration, event: Event) {
         let due = self.start.elapsed() + delay;
-        let mut schedule = self.schedule();
+        let mut schedule = self.schedule.lock();
         schedule.next += 1;
         let number = schedule.next;
         schedule.events.insert((due, number), event);

@@ -4,8 +4,8 @@
 //! newer one.
 
 use crate::{NodeId, Peer};
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 struct Found {
     instead_of: String,
@@ -14,18 +14,13 @@ struct Found {
 
 /// This node's address overrides, which `cluster::address_book` maintains.
 #[derive(Default)]
-pub(crate) struct Addresses(Mutex<BTreeMap<NodeId, Found>>);
+pub(crate) struct Addresses(Lock<BTreeMap<NodeId, Found>>);
 
 impl Addresses {
-    fn found(&self) -> MutexGuard<'_, BTreeMap<NodeId, Found>> {
-        // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the current address of `node`, whose record in the membership is `known`.
     pub(crate) fn of(&self, node: NodeId, known: &Peer) -> Peer {
         let mut peer = known.clone();
-        let found = self.found();
+        let found = self.0.lock();
         let found = found.get(&node);
         if let Some(found) = found.filter(|found| found.instead_of == known.raft) {
             peer.raft.clone_from(&found.at);
@@ -39,17 +34,17 @@ impl Addresses {
             instead_of: instead_of.to_owned(),
             at: at.to_owned(),
         };
-        self.found().insert(node, found);
+        self.0.lock().insert(node, found);
     }
 
     /// Removes the override for `node`.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.found().remove(&node);
+        self.0.lock().remove(&node);
     }
 
     /// Removes the overrides of members whose replicated address has changed.
     pub(crate) fn retain(&self, members: &BTreeMap<NodeId, Peer>) {
-        self.found().retain(|node, found| {
+        self.0.lock().retain(|node, found| {
             let known = members.get(node);
             known.is_some_and(|known| known.raft == found.instead_of)
         });
@@ -57,12 +52,13 @@ impl Addresses {
 
     /// Returns the override for `node`.
     pub(crate) fn at(&self, node: NodeId) -> Option<String> {
-        self.found().get(&node).map(|found| found.at.clone())
+        self.0.lock().get(&node).map(|found| found.at.clone())
     }
 
     /// Returns all override addresses.
     pub(crate) fn all(&self) -> Vec<String> {
-        self.found()
+        self.0
+            .lock()
             .values()
             .map(|found| found.at.clone())
             .collect()

@@ -14,8 +14,8 @@ use crate::{Lane, Link, NodeId, Peer, StateMachine, TransportError};
 use openraft::error::{NetworkError, RPCError, Unreachable};
 use openraft::type_config::TypeConfigExt;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -182,8 +182,7 @@ impl<M: StateMachine> Client<M> {
             }
             Ok(Err(error)) => {
                 if matches!(error, RPCError::Unreachable(_)) {
-                    let nodes = self.shared.disconnected.lock();
-                    (nodes.unwrap_or_else(PoisonError::into_inner)).insert(self.node);
+                    self.shared.disconnected.lock().insert(self.node);
                 }
                 Err(error)
             }

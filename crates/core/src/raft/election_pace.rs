@@ -6,7 +6,7 @@
 //! judging by its own disk. On a fast disk, that wait ends long before an election is due. If a
 //! majority has fast disks, it needs no slow node to elect a leader.
 
-use std::sync::{Mutex, PoisonError};
+use sqlrep_env::Lock;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,18 +18,18 @@ const WAIT_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Default)]
 pub(crate) struct ElectionPace {
-    unfinished_until: Mutex<Option<Instant>>,
+    unfinished_until: Lock<Option<Instant>>,
 }
 
 impl ElectionPace {
     pub(super) fn record_stored_vote(&self, took: Duration) {
         let end = Instant::now() + (REMAINING_VOTES * took).min(WAIT_MAX);
-        let until = self.unfinished_until.lock();
-        *until.unwrap_or_else(PoisonError::into_inner) = Some(end);
+        *self.unfinished_until.lock() = Some(end);
     }
 
     pub(super) fn allows_pre_vote(&self) -> bool {
-        let until = self.unfinished_until.lock();
-        (until.unwrap_or_else(PoisonError::into_inner)).is_none_or(|end| end <= Instant::now())
+        self.unfinished_until
+            .lock()
+            .is_none_or(|end| end <= Instant::now())
     }
 }

@@ -17,9 +17,9 @@
 
 use crate::state::LeaseClock;
 use crate::{EntryId, NodeId, Term};
-use sqlrep_env::Moment;
+use sqlrep_env::{Lock, Moment};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -33,7 +33,7 @@ const BAR_TIME: (Duration, Duration) = (Duration::from_secs(1), Duration::from_s
 pub(crate) struct Gate {
     node: NodeId,
     clock: LeaseClock,
-    state: Mutex<State>,
+    state: Lock<State>,
     acknowledged: Notify,
 }
 
@@ -104,13 +104,13 @@ impl Gate {
         Self {
             node,
             clock,
-            state: Mutex::default(),
+            state: Lock::default(),
             acknowledged: Notify::new(),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn may_grant(&self, node: NodeId, term: Term) -> bool {

@@ -12,9 +12,10 @@ use crate::raft::timers::Timers;
 use crate::raft::vote_guard::VoteGuard;
 use crate::state::{ApplyWorker, Cluster, LocalState, Replacer};
 use crate::{NodeId, StateMachine, Term, Transport};
+use sqlrep_env::Lock;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// The shared state of one member's Raft tasks.
@@ -42,7 +43,7 @@ pub(crate) struct RaftShared<M: StateMachine> {
     /// Number of read indexes that a majority has confirmed.
     pub confirmed: AtomicU64,
     /// The nodes to which a connection has failed since the leader's last check of priorities.
-    pub disconnected: Mutex<BTreeSet<NodeId>>,
+    pub disconnected: Lock<BTreeSet<NodeId>>,
     /// The effective membership and the cluster id. New links use these addresses.
     pub cluster: watch::Sender<Arc<Cluster>>,
     /// Overrides for members that were found at another address.
@@ -109,7 +110,7 @@ impl<M: StateMachine> RaftShared<M> {
             append_standby: Arc::new(Standby::new(members.clone())),
             heartbeat_standby: Standby::new(members),
             confirmed: AtomicU64::new(0),
-            disconnected: Mutex::default(),
+            disconnected: Lock::default(),
             cluster,
             addresses: Addresses::default(),
             snapshots: Snapshots::default(),

@@ -3,15 +3,15 @@
 use crate::PanicAlarm;
 use crate::raft::scoped;
 use futures_util::FutureExt;
-use sqlrep_env::Entropy;
-use std::sync::{Arc, Mutex, PoisonError};
+use sqlrep_env::{Entropy, Lock};
+use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// A set of tasks. Clones share the set, and [`abort_all`](Self::abort_all) aborts every task in
 /// it.
 #[derive(Clone)]
 pub(crate) struct Tasks {
-    running: Arc<Mutex<Option<JoinSet<()>>>>,
+    running: Arc<Lock<Option<JoinSet<()>>>>,
     entropy: Arc<dyn Entropy>,
     pub(crate) alarm: PanicAlarm,
 }
@@ -19,7 +19,7 @@ pub(crate) struct Tasks {
 impl Tasks {
     pub(crate) fn new(entropy: Arc<dyn Entropy>, alarm: PanicAlarm) -> Self {
         Self {
-            running: Arc::new(Mutex::new(Some(JoinSet::new()))),
+            running: Arc::new(Lock::new(Some(JoinSet::new()))),
             entropy,
             alarm,
         }
@@ -38,7 +38,7 @@ impl Tasks {
 
     fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = scoped(self.entropy.next(), task);
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if let Some(running) = running.as_mut() {
             while running.try_join_next().is_some() {}
             running.spawn(task);
@@ -47,11 +47,7 @@ impl Tasks {
 
     /// Aborts every task at its next await point.
     pub(crate) fn abort_all(&self) {
-        let running = self
-            .running
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let running = self.running.lock().take();
         drop(running);
     }
 }

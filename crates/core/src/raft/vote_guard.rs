@@ -9,13 +9,12 @@
 
 use crate::Term;
 use crate::state::LeaseClock;
-use sqlrep_env::Moment;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use sqlrep_env::{Lock, Moment};
 use std::time::Duration;
 
 pub(crate) struct VoteGuard {
     clock: LeaseClock,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 #[derive(Default)]
@@ -27,18 +26,14 @@ struct State {
 
 impl VoteGuard {
     pub(super) fn new(clock: LeaseClock) -> Self {
-        let state = Mutex::default();
+        let state = Lock::default();
         Self { clock, state }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Promises to elect no successor of the leader of `term`. Returns false if this node has
     /// already voted for one.
     pub(crate) fn promise(&self, term: Term) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_possible = state.voted <= term;
         if is_possible {
             state.promised_until = self.clock.now().after(self.clock.promised_time());
@@ -48,12 +43,12 @@ impl VoteGuard {
 
     /// Returns the time until the promise ends.
     pub(super) fn remaining(&self) -> Duration {
-        self.clock.until(self.state().promised_until)
+        self.clock.until(self.state.lock().promised_until)
     }
 
     /// Records a vote in `term` that is about to be sent. Returns false if it must not be sent.
     pub(super) fn allow_vote(&self, term: Term, is_transfer: bool) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_allowed = is_transfer || state.promised_until <= self.clock.now();
         if is_allowed {
             state.voted = state.voted.max(term);

@@ -5,8 +5,8 @@ use crate::peers::{PeerRequest, PeerResponse, Peers};
 use crate::raft::Raft;
 use crate::read::grants::Grants;
 use crate::{EntryId, StateMachine};
-use sqlrep_env::Moment;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use sqlrep_env::{Lock, Moment};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ pub(crate) struct LeaseHolder<M: StateMachine> {
     raft: Raft<M>,
     peers: Arc<Peers<M>>,
     grants: Arc<Grants<M>>,
-    state: Mutex<State>,
+    state: Lock<State>,
     wanted: Notify,
 }
 
@@ -37,13 +37,13 @@ impl<M: StateMachine> LeaseHolder<M> {
             raft,
             peers,
             grants,
-            state: Mutex::default(),
+            state: Lock::default(),
             wanted: Notify::new(),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Records a read, and returns the rest of the lease, which is zero without one.

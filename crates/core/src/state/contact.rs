@@ -15,7 +15,7 @@
 //! freshness of reads at consistency level `none`.
 
 use crate::{LogIndex, Settings};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use sqlrep_env::Lock;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -121,7 +121,7 @@ pub(crate) struct Contact {
     /// Longest outage that does not affect readiness. After a longer outage, this node is not ready
     /// until it has caught up.
     tolerated: Duration,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 impl Contact {
@@ -131,7 +131,7 @@ impl Contact {
             heartbeat_interval: ms(settings.heartbeat_ms),
             gap_max: ms(settings.election_timeout_min_ms),
             tolerated: TOLERATED_ELECTIONS * ms(settings.election_timeout_max_ms),
-            state: Mutex::new(State {
+            state: Lock::new(State {
                 applied,
                 outage: Some(Outage::new(Duration::MAX, Instant::now())),
                 ..State::default()
@@ -139,17 +139,12 @@ impl Contact {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records an accepted heartbeat that the leader can't have sent before `not_before`.
     /// `committed` is `None` until the leader has committed an entry of its own term.
     pub(crate) fn record_heartbeat(&self, not_before: Instant, committed: Option<LogIndex>) {
         let now = Instant::now();
         let sent = now.min(not_before + self.heartbeat_interval);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.received = Some(now);
         state.heartbeat = state.heartbeat.max(Some(sent));
         self.record(&mut state, sent, committed);
@@ -158,7 +153,7 @@ impl Contact {
     /// Records an accepted append request.
     pub(crate) fn record_append(&self, committed: Option<LogIndex>) {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.received = Some(now);
         if let Some(heartbeat) = state.heartbeat {
             let sent = now.min(heartbeat + self.heartbeat_interval);
@@ -182,35 +177,38 @@ impl Contact {
 
     /// Records that the leader has started to send a snapshot: this node is far behind.
     pub(crate) fn record_snapshot(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.outage = Some(Outage::new(Duration::MAX, Instant::now()));
         (state.newest, state.target) = (None, None);
     }
 
     /// Records that this node has applied a read index that it requested at `requested`.
     pub(crate) fn record_read_index(&self, requested: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.sent = state.sent.max(Some(requested));
         state.catch_up(requested);
     }
 
     /// Records that an entry was applied here.
     pub(crate) fn applied(&self, applied: Option<LogIndex>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.applied = applied;
         state.advance();
     }
 
     /// Returns the time since the last message from the leader, or `None` if there has been none.
     pub(crate) fn age(&self) -> Option<Duration> {
-        self.state().received.map(|received| received.elapsed())
+        self.state
+            .lock()
+            .received
+            .map(|received| received.elapsed())
     }
 
     /// Returns whether the leader was in contact within `limit`, and this node has caught up after
     /// every outage longer than `limit`. With `strict`, the applied data itself must not be older
     /// than `limit`.
     pub(crate) fn is_fresh(&self, limit: Duration, strict: bool) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() <= limit);
         let length = state.outage_length();
         let is_covered = length <= limit && length < Duration::MAX;
@@ -221,7 +219,7 @@ impl Contact {
     /// committed entries. `stored` is the end of its log. A node that is merely busy applying stays
     /// caught up.
     pub(crate) fn is_caught_up(&self, stored: Option<LogIndex>) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let is_recent = |at: Instant| at.elapsed() <= self.tolerated;
         let is_missing = |target: Commit| stored < Some(target.index) && !is_recent(target.at);
         state.outage_length() <= self.tolerated

@@ -18,8 +18,8 @@ use crate::worker::SharedWorker;
 use crate::{
     Cancellation, DatabaseId, Epoch, EpochEnd, EpochId, Interrupt, Sealed, StateMachine, Term,
 };
-use sqlrep_env::Executor;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use sqlrep_env::{Executor, Lock};
+use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 
 /// The state owned by the writer worker.
@@ -81,9 +81,9 @@ struct Live {
 pub(crate) struct Epochs<M: StateMachine> {
     database: DatabaseId,
     machine: Arc<M>,
-    admission: Arc<Mutex<Admission>>,
+    admission: Arc<Lock<Admission>>,
     writer: SharedWorker<Writer<M>>,
-    gate: Arc<Mutex<EpochSlot>>,
+    gate: Arc<Lock<EpochSlot>>,
     /// The live epoch, for tasks that wait for it to end.
     alive: watch::Sender<Option<EpochId>>,
 }
@@ -109,16 +109,11 @@ pub(crate) struct BatchResult<T, R> {
     pub sealed: Result<Option<Sealed>, EpochEnd>,
 }
 
-pub(super) fn lock<T>(gate: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Ignore poisoning: these locks only guard field assignments.
-    gate.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<M: StateMachine> Epochs<M> {
     pub(super) fn start(
         executor: &dyn Executor,
         (database, machine): (DatabaseId, Arc<M>),
-        admission: Arc<Mutex<Admission>>,
+        admission: Arc<Lock<Admission>>,
     ) -> Self {
         Self {
             writer: SharedWorker::start(executor, "writer"),
@@ -132,7 +127,7 @@ impl<M: StateMachine> Epochs<M> {
 
     /// Returns the live epoch, unless it is ending.
     pub(crate) fn current(&self) -> Option<EpochId> {
-        let gate = lock(&self.gate);
+        let gate = self.gate.lock();
         gate.live
             .as_ref()
             .filter(|live| !live.ending)
@@ -146,7 +141,7 @@ impl<M: StateMachine> Epochs<M> {
         let (admission, database) = (self.admission.clone(), self.database);
         let lead = move |writer: &mut Writer<M>| {
             let begun = open(&gate, id, || {
-                let is_admitted = lock(&admission).admit(database, id.term);
+                let is_admitted = admission.lock().admit(database, id.term);
                 // Whoever finds the epoch in the gate must also be able to wait for its end.
                 if is_admitted {
                     alive.send_replace(Some(id));
@@ -231,11 +226,11 @@ impl<M: StateMachine> Epochs<M> {
 
     /// Keeps any further epoch from beginning.
     pub(super) fn forbid(&self) {
-        lock(&self.gate).is_closed = true;
+        self.gate.lock().is_closed = true;
     }
 
     pub(crate) fn is_forbidden(&self) -> bool {
-        lock(&self.gate).is_closed
+        self.gate.lock().is_closed
     }
 
     /// Ends the live epoch if it satisfies `wanted`, and returns once it has been dropped.
@@ -269,7 +264,7 @@ impl<M: StateMachine> Epochs<M> {
         let (gate, alive) = (self.gate.clone(), self.alive.clone());
         self.writer.send(move |writer| {
             *writer = None;
-            lock(&gate).live = None;
+            gate.lock().live = None;
             alive.send_replace(None);
         });
     }
@@ -281,8 +276,8 @@ impl<M: StateMachine> Epochs<M> {
 }
 
 /// Registers the epoch as live. Returns `false` if it is not allowed to begin.
-fn open(gate: &Mutex<EpochSlot>, id: EpochId, admit: impl FnOnce() -> bool) -> bool {
-    let mut gate = lock(gate);
+fn open(gate: &Lock<EpochSlot>, id: EpochId, admit: impl FnOnce() -> bool) -> bool {
+    let mut gate = gate.lock();
     let free = gate.live.is_none() && !gate.is_closed && admit();
     if free {
         gate.live = Some(Live {
@@ -296,9 +291,9 @@ fn open(gate: &Mutex<EpochSlot>, id: EpochId, admit: impl FnOnce() -> bool) -> b
 
 /// Stores the epoch's interrupt handle, or uses it immediately if the epoch was ended while `lead`
 /// was running.
-fn store_interrupt(gate: &Mutex<EpochSlot>, interrupt: Box<dyn Interrupt>) {
+fn store_interrupt(gate: &Lock<EpochSlot>, interrupt: Box<dyn Interrupt>) {
     let late = {
-        let mut gate = lock(gate);
+        let mut gate = gate.lock();
         let live = gate
             .live
             .as_mut()
@@ -325,8 +320,8 @@ enum Marked {
     Now(Option<Box<dyn Interrupt>>),
 }
 
-fn mark(gate: &Mutex<EpochSlot>, wanted: &impl Fn(EpochId) -> bool) -> Marked {
-    let mut gate = lock(gate);
+fn mark(gate: &Lock<EpochSlot>, wanted: &impl Fn(EpochId) -> bool) -> Marked {
+    let mut gate = gate.lock();
     match gate.live.as_mut().filter(|live| wanted(live.id)) {
         None => Marked::Nothing,
         Some(live) if live.ending => Marked::Already,

@@ -11,7 +11,7 @@
 use crate::EntryId;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use sqlrep_env::Lock;
 
 /// Tells the readers outside this member that their states are outdated unless they contain an
 /// entry. If there are such readers, it returns a future that ends once all of them have noticed.
@@ -20,7 +20,7 @@ pub(crate) type Observer = Box<dyn Fn(EntryId) -> Option<BoxFuture<'static, ()>>
 type Notice = Shared<BoxFuture<'static, ()>>;
 
 #[derive(Default)]
-pub(crate) struct Frontier(Mutex<State>);
+pub(crate) struct Frontier(Lock<State>);
 
 #[derive(Default)]
 struct State {
@@ -31,16 +31,12 @@ struct State {
 }
 
 impl Frontier {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn entry(&self) -> Option<EntryId> {
-        self.state().entry
+        self.0.lock().entry
     }
 
     pub(crate) fn set_observer(&self, observer: Observer) {
-        self.state().observer = Some(observer);
+        self.0.lock().observer = Some(observer);
     }
 
     /// Returns once no read can begin on a state before `entry`.
@@ -52,7 +48,7 @@ impl Frontier {
 
     /// The observer runs under the lock, so that a second caller can't overtake it.
     fn notify(&self, entry: Option<EntryId>) -> Option<Notice> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let Some(entry) = entry.filter(|_| entry > state.entry) {
             state.entry = Some(entry);
             let notice = state.observer.as_ref().and_then(|observer| observer(entry));

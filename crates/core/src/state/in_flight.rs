@@ -14,8 +14,9 @@ use crate::state::keys::KeyKind;
 use crate::state::{CommitDelay, Key, Origin};
 use crate::{EntryId, WriteError};
 use bytes::Bytes;
+use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,12 +67,7 @@ pub(crate) type Pending<Q, R> = (Option<R>, Client<Q, R>);
 type KeyName = (KeyKind, Bytes);
 
 /// The keys of all requests that are running on the writer or awaiting their outcome.
-type Claimed = Arc<Mutex<BTreeSet<KeyName>>>;
-
-fn lock(claimed: &Claimed) -> MutexGuard<'_, BTreeSet<KeyName>> {
-    // Ignore poisoning: this lock only guards simple set operations.
-    claimed.lock().unwrap_or_else(PoisonError::into_inner)
-}
+type Claimed = Arc<Lock<BTreeSet<KeyName>>>;
 
 /// The idempotency keys of one batch, claimed from before the batch runs until its outcome is
 /// known. No other request with one of these keys is executed in that time (safety rule 27: keys in
@@ -87,7 +83,7 @@ impl Claims {
     /// flight.
     pub(crate) fn claim(&mut self, key: &Key) -> bool {
         let name = (key.kind, key.name.clone());
-        let is_free = lock(&self.all).insert(name.clone());
+        let is_free = self.all.lock().insert(name.clone());
         if is_free {
             self.own.push(name);
         }
@@ -103,7 +99,7 @@ impl Claims {
 impl Drop for Claims {
     fn drop(&mut self) {
         if !self.own.is_empty() {
-            let mut all = lock(&self.all);
+            let mut all = self.all.lock();
             for name in &self.own {
                 all.remove(name);
             }
@@ -163,7 +159,7 @@ struct Table<Q, R> {
 pub(crate) struct InFlight<Q, R> {
     origin: Origin,
     claimed: Claimed,
-    table: Mutex<Table<Q, R>>,
+    table: Lock<Table<Q, R>>,
     /// Number of commands in flight.
     count: watch::Sender<usize>,
     /// The group-commit delay, which tracks responses and new requests.
@@ -175,7 +171,7 @@ impl<Q, R> InFlight<Q, R> {
         Self {
             origin,
             claimed: Claimed::default(),
-            table: Mutex::new(Table {
+            table: Lock::new(Table {
                 batches: BTreeMap::new(),
                 failed: false,
             }),
@@ -184,14 +180,9 @@ impl<Q, R> InFlight<Q, R> {
         }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table<Q, R>> {
-        // Ignore poisoning: no code under this lock can leave the table inconsistent.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Resets the table for a new epoch, which starts from committed state.
     pub(crate) fn begin_epoch(&self) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         debug_assert!(
             table.batches.is_empty(),
             "an epoch must begin with no commands in flight"
@@ -211,7 +202,7 @@ impl<Q, R> InFlight<Q, R> {
             dependents: Vec::new(),
         };
         let count = {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             let former = table.batches.insert(sequence, command);
             assert!(former.is_none(), "sequence {sequence} is used twice");
             table.batches.len()
@@ -221,7 +212,7 @@ impl<Q, R> InFlight<Q, R> {
 
     /// Returns whether a request with this key is running or has been proposed.
     pub(crate) fn is_claimed(&self, key: &Key) -> bool {
-        lock(&self.claimed).contains(&(key.kind, key.name.clone()))
+        self.claimed.lock().contains(&(key.kind, key.name.clone()))
     }
 
     /// Returns an empty set of claims for a new batch.
@@ -234,7 +225,7 @@ impl<Q, R> InFlight<Q, R> {
 
     /// Returns the status of the commands that a reply computed now depends on.
     pub(crate) fn after_newest(&self) -> Base {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.failed {
             return Base::Failed;
         }
@@ -248,7 +239,7 @@ impl<Q, R> InFlight<Q, R> {
 
     fn take(&self, sequence: u64, done: bool) -> Option<InFlightCommand<Q, R>> {
         let (taken, count) = {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             let taken = table.batches.remove(&sequence);
             table.failed |= taken.is_some() && !done;
             (taken, table.batches.len())
@@ -294,7 +285,7 @@ impl<Q, R> InFlight<Q, R> {
     /// Fails all commands in flight.
     pub(crate) fn fail_all(&self, error: &WriteError) {
         let all = {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             table.failed = true;
             std::mem::take(&mut table.batches)
         };

@@ -6,8 +6,9 @@
 //! Invariant 1: marks are sorted by both index and size.
 
 use crate::{Entry, LogIndex};
+use sqlrep_env::Lock;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 /// Minimum number of bytes between two marks.
 const STEP_BYTES: u64 = 256 << 10;
@@ -29,12 +30,11 @@ struct State {
 
 /// Tracks the size of the recently appended part of the log.
 #[derive(Default)]
-pub(crate) struct LogSize(Mutex<State>);
+pub(crate) struct LogSize(Lock<State>);
 
 impl LogSize {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn appended(&self, entries: &[Entry]) {

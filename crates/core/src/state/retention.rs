@@ -11,8 +11,9 @@
 //! after the snapshot and older entries are no longer contiguous with it.
 
 use crate::{LogIndex, LogStore};
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use tokio::sync::watch;
 
 /// Number of checkpoint rounds for which a hold outlives its transfer, so that the follower has
@@ -33,7 +34,7 @@ struct State {
 /// Maintains the log's floor.
 pub(crate) struct Retention {
     log: Arc<dyn LogStore>,
-    state: Mutex<State>,
+    state: Lock<State>,
     cut_off: watch::Sender<Option<LogIndex>>,
 }
 
@@ -47,14 +48,13 @@ impl Retention {
     pub(crate) fn new(log: Arc<dyn LogStore>) -> Self {
         Self {
             log,
-            state: Mutex::default(),
+            state: Lock::default(),
             cut_off: watch::channel(None).0,
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Records the end of a checkpoint round, with the state durable up to `index`.

@@ -15,13 +15,13 @@
 //! database is closed and opened again. An entry can commit after its clients have been told
 //! "unknown".
 
-use crate::state::epochs::{Admission, lock};
+use crate::state::epochs::Admission;
 use crate::state::{Epochs, InFlight, Keyed, Origin};
 use crate::{DatabaseId, EpochId, StateMachine, Term, WriteError};
-use sqlrep_env::{Capacity, Env, Executor, InlineExecutor, PooledExecutor};
+use sqlrep_env::{Capacity, Env, Executor, InlineExecutor, Lock, PooledExecutor};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 /// The epochs of one database, and its proposed entries.
 pub(crate) struct WriteState<M: StateMachine> {
@@ -33,8 +33,8 @@ pub(crate) struct WriteState<M: StateMachine> {
 /// The [`WriteState`] of the default database and of the named databases that have one.
 pub(crate) struct Writing<M: StateMachine> {
     pub default: Arc<WriteState<M>>,
-    named: Mutex<BTreeMap<DatabaseId, Arc<WriteState<M>>>>,
-    admission: Arc<Mutex<Admission>>,
+    named: Lock<BTreeMap<DatabaseId, Arc<WriteState<M>>>>,
+    admission: Arc<Lock<Admission>>,
     executor: Arc<dyn Executor>,
     /// The threads of the named databases, which are started for the first of them.
     pool: OnceLock<PooledExecutor>,
@@ -48,7 +48,7 @@ pub(crate) struct Writing<M: StateMachine> {
 
 impl<M: StateMachine> Writing<M> {
     pub(super) fn new(env: &Env, machine: Arc<M>, origin: Origin) -> Self {
-        let (id, admission) = (DatabaseId::DEFAULT, Arc::<Mutex<Admission>>::default());
+        let (id, admission) = (DatabaseId::DEFAULT, Arc::<Lock<Admission>>::default());
         let executor: &dyn Executor = match machine.executes_ahead() {
             true => &*env.executor,
             false => &InlineExecutor,
@@ -60,7 +60,7 @@ impl<M: StateMachine> Writing<M> {
         };
         Self {
             default: Arc::new(default),
-            named: Mutex::default(),
+            named: Lock::default(),
             admission,
             executor: env.executor.clone(),
             pool: OnceLock::new(),
@@ -96,7 +96,7 @@ impl<M: StateMachine> Writing<M> {
         machine: Arc<M>,
         installs: u64,
     ) -> Option<Arc<WriteState<M>>> {
-        let mut named = lock(&self.named);
+        let mut named = self.named.lock();
         if installs != self.installs() {
             return None;
         }
@@ -119,7 +119,7 @@ impl<M: StateMachine> Writing<M> {
     /// Unregisters a named database that has no epoch.
     pub(crate) fn close(&self, state: &Arc<WriteState<M>>) {
         state.epochs.forbid();
-        let mut named = lock(&self.named);
+        let mut named = self.named.lock();
         if named
             .get(&state.id)
             .is_some_and(|it| Arc::ptr_eq(it, state))
@@ -130,7 +130,7 @@ impl<M: StateMachine> Writing<M> {
 
     /// Unregisters all named databases, because a snapshot has replaced them. Epochs are blocked.
     pub(super) fn close_outdated(&self) {
-        let mut named = lock(&self.named);
+        let mut named = self.named.lock();
         self.installs.fetch_add(1, Ordering::SeqCst);
         for state in std::mem::take(&mut *named).into_values() {
             state.epochs.forbid();
@@ -140,12 +140,12 @@ impl<M: StateMachine> Writing<M> {
     pub(crate) fn get(&self, id: DatabaseId) -> Option<Arc<WriteState<M>>> {
         match id {
             DatabaseId::DEFAULT => Some(self.default.clone()),
-            _ => lock(&self.named).get(&id).cloned(),
+            _ => self.named.lock().get(&id).cloned(),
         }
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<WriteState<M>>> {
-        let named = lock(&self.named);
+        let named = self.named.lock();
         [&self.default]
             .into_iter()
             .chain(named.values())
@@ -167,13 +167,13 @@ impl<M: StateMachine> Writing<M> {
 
     /// Ends all live epochs and blocks new epochs until entries are applied again.
     pub(crate) async fn block(&self) {
-        lock(&self.admission).applying = None;
+        self.admission.lock().applying = None;
         self.end_if(|_| true).await;
     }
 
     /// Like [`block`](Self::block), for one database.
     pub(crate) async fn block_one(&self, id: DatabaseId) {
-        lock(&self.admission).blocked = Some(id);
+        self.admission.lock().blocked = Some(id);
         if let Some(state) = self.get(id) {
             state.epochs.end_if(|_| true).await;
         }
@@ -183,7 +183,7 @@ impl<M: StateMachine> Writing<M> {
     /// Called when the state becomes untrusted (invariant 2), and when the member stops.
     pub(crate) fn shut(&self) {
         {
-            let mut admission = lock(&self.admission);
+            let mut admission = self.admission.lock();
             admission.shut = true;
             admission.shut_in = (admission.shut_in.max(admission.applying)).max(admission.begun_in);
         }
@@ -194,14 +194,14 @@ impl<M: StateMachine> Writing<M> {
 
     /// Allows epochs again after the state has been replaced with a trusted one.
     pub(crate) fn reopen(&self) {
-        lock(&self.admission).shut = false;
+        self.admission.lock().shut = false;
     }
 
     /// Ends any epoch of a different term. Called before entries of `term` are applied (invariant
     /// 1).
     pub(crate) async fn keep_only(&self, term: Term) {
         {
-            let mut admission = lock(&self.admission);
+            let mut admission = self.admission.lock();
             admission.is_swept &= admission.applying == Some(term);
             (admission.applying, admission.blocked) = (Some(term), None);
             if admission.is_swept {
@@ -209,7 +209,7 @@ impl<M: StateMachine> Writing<M> {
             }
         }
         self.end_if(|live| live.term != term).await;
-        let mut admission = lock(&self.admission);
+        let mut admission = self.admission.lock();
         admission.is_swept |= admission.applying == Some(term);
     }
 

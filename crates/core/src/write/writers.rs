@@ -15,9 +15,9 @@ use crate::write::queue::PauseKind;
 use crate::write::requests::Requests;
 use crate::write::{Counters, Proposer};
 use crate::{DatabaseId, StateMachine, WriteError};
-use sqlrep_env::Capacity;
+use sqlrep_env::{Capacity, Lock};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 /// Maximum number of named databases that are being written at the same time.
@@ -73,7 +73,7 @@ struct State<M: StateMachine> {
 /// The writers of all databases, and what their proposers share.
 pub(crate) struct Writers<M: StateMachine> {
     pub(crate) default: Arc<Writer<M>>,
-    state: Mutex<State<M>>,
+    state: Lock<State<M>>,
     pub(super) raft: Raft<M>,
     pub(crate) counters: Arc<Counters>,
     pub(super) confirmations: Rounds,
@@ -99,7 +99,7 @@ impl<M: StateMachine> Writers<M> {
         };
         let writers = Arc::new(Self {
             default: Arc::new(default),
-            state: Mutex::new(State {
+            state: Lock::new(State {
                 named: BTreeMap::new(),
                 pauses: Vec::new(),
                 is_closed: false,
@@ -116,8 +116,7 @@ impl<M: StateMachine> Writers<M> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<M>> {
-        // Ignore poisoning: no code under this lock can leave the map inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the writer of a database, if it has one.

@@ -4,10 +4,11 @@
 //! with zeros uses no memory.
 
 use crate::{DiskError, File, Operation};
+use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Size of the blocks in which modified data is kept.
 const BLOCK_BYTES: u64 = 4096;
@@ -55,7 +56,7 @@ pub(super) struct OverlayFile {
     path: String,
     below: Option<Arc<dyn File>>,
     memory: Arc<Memory>,
-    content: Mutex<Content>,
+    content: Lock<Content>,
 }
 
 struct Content {
@@ -90,12 +91,8 @@ impl OverlayFile {
             path: path.to_owned(),
             below,
             memory,
-            content: Mutex::new(content),
+            content: Lock::new(content),
         }
-    }
-
-    fn content(&self) -> MutexGuard<'_, Content> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn too_long(&self, operation: Operation) -> DiskError {
@@ -146,7 +143,7 @@ fn within(offset: u64) -> usize {
 
 impl File for OverlayFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        let content = self.content();
+        let content = self.content.lock();
         let remaining = usize::try_from(content.len.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = remaining.min(buf.len());
         let mut done = 0;
@@ -179,7 +176,7 @@ impl File for OverlayFile {
         if end > OFFSET_MAX {
             return Err(self.too_long(Operation::Write));
         }
-        let mut content = self.content();
+        let mut content = self.content.lock();
         let mut done = 0;
         while done < bytes.len() {
             let at = offset + done as u64;
@@ -197,7 +194,7 @@ impl File for OverlayFile {
         if len > OFFSET_MAX {
             return Err(self.too_long(Operation::SetLen));
         }
-        let mut content = self.content();
+        let mut content = self.content.lock();
         if len < content.len {
             self.truncate(&mut content, len);
         }
@@ -209,7 +206,7 @@ impl File for OverlayFile {
         if len > OFFSET_MAX {
             return Err(self.too_long(Operation::Write));
         }
-        let mut content = self.content();
+        let mut content = self.content.lock();
         content.len = content.len.max(len);
         Ok(())
     }
@@ -219,13 +216,13 @@ impl File for OverlayFile {
     }
 
     fn size(&self) -> Result<u64, DiskError> {
-        Ok(self.content().len)
+        Ok(self.content.lock().len)
     }
 }
 
 impl Drop for OverlayFile {
     fn drop(&mut self) {
-        let blocks = self.content().blocks.len();
+        let blocks = self.content.lock().blocks.len();
         self.memory.release(blocks);
     }
 }

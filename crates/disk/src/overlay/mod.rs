@@ -17,15 +17,16 @@ mod file;
 
 use crate::{Disk, DiskError, File, OpenMode, Operation, check_inner_path, check_path};
 use file::{Memory, OverlayFile};
+use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// A disk whose changes are kept in memory.
 pub struct OverlayDisk {
     below: Arc<dyn Disk>,
     memory: Arc<Memory>,
-    names: Mutex<BTreeMap<String, OverlayEntry>>,
+    names: Lock<BTreeMap<String, OverlayEntry>>,
 }
 
 /// The overlay's entry for a path. A path without an entry is looked up on the underlying disk,
@@ -53,12 +54,8 @@ impl OverlayDisk {
         Self {
             below,
             memory: Memory::new(bytes_max),
-            names: Mutex::default(),
+            names: Lock::default(),
         }
-    }
-
-    fn names(&self) -> MutexGuard<'_, BTreeMap<String, OverlayEntry>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -84,7 +81,7 @@ struct View<'a> {
 
 impl OverlayDisk {
     fn view(&self) -> View<'_> {
-        let names = self.names();
+        let names = self.names.lock();
         View { disk: self, names }
     }
 }

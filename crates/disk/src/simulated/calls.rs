@@ -2,10 +2,11 @@
 
 use super::directory::{Node, Tree, io_error};
 use super::file::{FileState, SimulatedFile};
-use super::{Shared, SimulatedDisk, State, lock_part};
+use super::{Shared, SimulatedDisk, State};
 use crate::{Disk, DiskError, File, LOCK_FILE, OpenMode, Operation, check_inner_path, check_path};
+use sqlrep_env::Lock;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Free space that a disk without a space limit reports.
 const UNLIMITED_FREE_BYTES: u64 = 1 << 40;
@@ -30,7 +31,7 @@ impl SimulatedDisk {
         result.expect("a call without a fault has been executed")
     }
 
-    fn handle(&self, path: &str, node: Arc<Mutex<FileState>>) -> Arc<dyn File> {
+    fn handle(&self, path: &str, node: Arc<Lock<FileState>>) -> Arc<dyn File> {
         Arc::new(SimulatedFile {
             disk: self.0.clone(),
             node,
@@ -40,7 +41,7 @@ impl SimulatedDisk {
 }
 
 /// Looks up the file at `path`, or creates it if `mode` allows.
-fn open_node(tree: &Tree, path: &str, mode: OpenMode) -> Result<Arc<Mutex<FileState>>, DiskError> {
+fn open_node(tree: &Tree, path: &str, mode: OpenMode) -> Result<Arc<Lock<FileState>>, DiskError> {
     let found = tree.file(Operation::Open, path);
     let taken = found.is_ok() || tree.directory(Operation::Open, path).is_ok();
     match (found, mode) {
@@ -48,7 +49,7 @@ fn open_node(tree: &Tree, path: &str, mode: OpenMode) -> Result<Arc<Mutex<FileSt
             path: path.to_owned(),
         }),
         (Err(DiskError::NotFound { .. }), OpenMode::Create | OpenMode::New) => {
-            let file = Arc::<Mutex<FileState>>::default();
+            let file = Arc::<Lock<FileState>>::default();
             tree.create(Operation::Open, path, Node::File(file.clone()))?;
             Ok(file)
         }
@@ -118,7 +119,7 @@ impl Disk for SimulatedDisk {
         check_path(dir)?;
         self.call(Operation::List, dir, |state| {
             let directory = state.tree.directory(Operation::List, dir)?;
-            let names = lock_part(&directory).current.keys().cloned().collect();
+            let names = directory.lock().current.keys().cloned().collect();
             Ok(names)
         })
     }
@@ -129,7 +130,7 @@ impl Disk for SimulatedDisk {
         let outcome = state.faults.next_outcome(Operation::SyncDir, dir)?;
         let directory = state.tree.directory(Operation::SyncDir, dir);
         if let Ok(directory) = &directory {
-            state.dir_syncs += u64::from(lock_part(directory).sync(&outcome));
+            state.dir_syncs += u64::from(directory.lock().sync(&outcome));
         }
         outcome.into_result()?;
         directory.map(drop)
@@ -156,14 +157,14 @@ impl Disk for SimulatedDisk {
             });
         }
         state.locked = true;
-        Ok(Box::new(Lock(self.0.clone())))
+        Ok(Box::new(HeldLock(self.0.clone())))
     }
 }
 
 /// Releases the directory lock when dropped.
-struct Lock(Arc<Shared>);
+struct HeldLock(Arc<Shared>);
 
-impl Drop for Lock {
+impl Drop for HeldLock {
     fn drop(&mut self) {
         self.0.state().locked = false;
     }

@@ -3,19 +3,18 @@
 
 use super::fault::Outcome;
 use super::file::FileState;
-use super::lock_part;
 use super::unsynced::{Fate, Unsynced};
 use crate::{DiskError, Operation};
-use sqlrep_env::SimulatedEntropy;
+use sqlrep_env::{Lock, SimulatedEntropy};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// A file or directory. It lives as long as an entry, an unsynced change or a handle refers to it.
 #[derive(Clone)]
 pub(super) enum Node {
-    File(Arc<Mutex<FileState>>),
-    Directory(Arc<Mutex<Directory>>),
+    File(Arc<Lock<FileState>>),
+    Directory(Arc<Lock<Directory>>),
 }
 
 impl Node {
@@ -30,8 +29,9 @@ impl Node {
     /// Returns the total size of the files in this node.
     fn size_bytes(&self) -> u64 {
         match self {
-            Self::File(file) => lock_part(file).current.len(),
-            Self::Directory(directory) => lock_part(directory)
+            Self::File(file) => file.lock().current.len(),
+            Self::Directory(directory) => directory
+                .lock()
                 .current
                 .values()
                 .map(Self::size_bytes)
@@ -163,7 +163,7 @@ impl Directory {
         let mut freed = 0;
         for name in names {
             match self.current.get(&name) {
-                Some(Node::Directory(directory)) => freed += lock_part(directory).clear(usize::MAX),
+                Some(Node::Directory(directory)) => freed += directory.lock().clear(usize::MAX),
                 Some(file) => freed += file.size_bytes(),
                 None => {}
             }
@@ -175,7 +175,7 @@ impl Directory {
 
 /// The directory tree.
 pub(super) struct Tree {
-    pub(super) root: Arc<Mutex<Directory>>,
+    pub(super) root: Arc<Lock<Directory>>,
 }
 
 /// Splits a path into its parent and its last component: `a/b/c` becomes `a/b` and `c`.
@@ -188,10 +188,10 @@ impl Tree {
         &self,
         operation: Operation,
         path: &str,
-    ) -> Result<Arc<Mutex<Directory>>, DiskError> {
+    ) -> Result<Arc<Lock<Directory>>, DiskError> {
         let mut directory = self.root.clone();
         for name in path.split('/').filter(|name| !name.is_empty()) {
-            let node = lock_part(&directory).current.get(name).cloned();
+            let node = directory.lock().current.get(name).cloned();
             directory = match node {
                 Some(Node::Directory(inner)) => inner,
                 Some(Node::File(_)) => {
@@ -208,7 +208,7 @@ impl Tree {
         &self,
         operation: Operation,
         path: &'p str,
-    ) -> Result<(Arc<Mutex<Directory>>, &'p str), DiskError> {
+    ) -> Result<(Arc<Lock<Directory>>, &'p str), DiskError> {
         let (dir, name) = split(path);
         match self.directory(operation, dir) {
             Err(DiskError::NotFound { .. }) => {
@@ -222,9 +222,9 @@ impl Tree {
         &self,
         operation: Operation,
         path: &str,
-    ) -> Result<Arc<Mutex<FileState>>, DiskError> {
+    ) -> Result<Arc<Lock<FileState>>, DiskError> {
         let (directory, name) = self.parent(operation, path)?;
-        match lock_part(&directory).current.get(name) {
+        match directory.lock().current.get(name) {
             Some(Node::File(file)) => Ok(file.clone()),
             Some(Node::Directory(_)) => Err(io_error(operation, path, io::ErrorKind::IsADirectory)),
             None => Err(io_error(operation, path, io::ErrorKind::NotFound)),
@@ -239,7 +239,7 @@ impl Tree {
         node: Node,
     ) -> Result<(), DiskError> {
         let (directory, name) = self.parent(operation, path)?;
-        lock_part(&directory).link(name, node);
+        directory.lock().link(name, node);
         Ok(())
     }
 
@@ -248,7 +248,7 @@ impl Tree {
         let node = Node::File(self.file(Operation::Rename, from)?);
         let (source, from_name) = self.parent(Operation::Rename, from)?;
         let (target, to_name) = self.parent(Operation::Rename, to)?;
-        let replaced = lock_part(&target).current.get(to_name).cloned();
+        let replaced = target.lock().current.get(to_name).cloned();
         if matches!(replaced, Some(Node::Directory(_))) {
             let kind = io::ErrorKind::IsADirectory;
             return Err(io_error(Operation::Rename, from, kind));
@@ -258,13 +258,13 @@ impl Tree {
         }
         if Arc::ptr_eq(&source, &target) {
             let (from, to) = (from_name.to_owned(), to_name.to_owned());
-            lock_part(&source).change(NameChange::Rename { from, to, node });
+            source.lock().change(NameChange::Rename { from, to, node });
         } else {
             // Each directory is synced separately (fsync rule 2), so power loss may leave both
             // names or neither. Journaling file systems give stronger guarantees, but no standard
             // requires that.
-            lock_part(&target).link(to_name, node);
-            lock_part(&source).unlink(from_name);
+            target.lock().link(to_name, node);
+            source.lock().unlink(from_name);
         }
         Ok(replaced.map_or(0, |node| node.size_bytes()))
     }
@@ -276,7 +276,7 @@ impl Tree {
             other => other?,
         };
         let (directory, name) = self.parent(Operation::Remove, path)?;
-        lock_part(&directory).unlink(name);
+        directory.lock().unlink(name);
         Ok(Node::File(file).size_bytes())
     }
 
@@ -287,7 +287,7 @@ impl Tree {
             Err(DiskError::NotFound { .. }) => return Ok(0),
             other => other?,
         };
-        let mut inner = lock_part(&directory);
+        let mut inner = directory.lock();
         let count = inner.current.len() + 1;
         let part = usize::try_from(outcome.part(count as u64))
             .expect("the part is at most the number of entries");
@@ -295,7 +295,7 @@ impl Tree {
         drop(inner);
         if part == count {
             let (parent, name) = self.parent(Operation::Remove, path)?;
-            lock_part(&parent).unlink(name);
+            parent.lock().unlink(name);
         }
         Ok(freed)
     }
@@ -303,7 +303,7 @@ impl Tree {
     /// Returns the sorted paths of all files.
     pub(super) fn files(&self) -> Vec<String> {
         let mut paths = Vec::new();
-        collect(&lock_part(&self.root), "", &mut paths);
+        collect(&self.root.lock(), "", &mut paths);
         paths.sort();
         paths
     }
@@ -313,7 +313,7 @@ fn collect(directory: &Directory, prefix: &str, into: &mut Vec<String>) {
     for (name, node) in &directory.current {
         match node {
             Node::File(_) => into.push(format!("{prefix}{name}")),
-            Node::Directory(inner) => collect(&lock_part(inner), &format!("{prefix}{name}/"), into),
+            Node::Directory(inner) => collect(&inner.lock(), &format!("{prefix}{name}/"), into),
         }
     }
 }

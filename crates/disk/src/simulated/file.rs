@@ -1,14 +1,14 @@
 //! A simulated file: its visible contents, its durable contents, and the unsynced changes between
 //! them.
 
+use super::Shared;
 use super::content::Content;
 use super::fault::Outcome;
 use super::unsynced::{Fate, Unsynced};
-use super::{Shared, lock_part};
 use crate::{DiskError, File, Operation, SECTOR_BYTES};
-use sqlrep_env::{Entropy, SimulatedEntropy};
+use sqlrep_env::{Entropy, Lock, SimulatedEntropy};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// One unsynced change of a file.
 #[derive(Clone)]
@@ -124,7 +124,7 @@ impl FileState {
 
 pub(super) struct SimulatedFile {
     pub(super) disk: Arc<Shared>,
-    pub(super) node: Arc<Mutex<FileState>>,
+    pub(super) node: Arc<Lock<FileState>>,
     pub(super) path: String,
 }
 
@@ -152,7 +152,7 @@ impl File for SimulatedFile {
         disk.faults
             .next_outcome(Operation::Read, &self.path)?
             .into_result()?;
-        Ok(lock_part(&self.node).current.read(offset, buf))
+        Ok(self.node.lock().current.read(offset, buf))
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -160,7 +160,7 @@ impl File for SimulatedFile {
         self.check_end(Operation::Write, offset.checked_add(count))?;
         let mut disk = self.disk.state();
         let outcome = disk.faults.next_outcome(Operation::Write, &self.path)?;
-        let mut file = lock_part(&self.node);
+        let mut file = self.node.lock();
         let (len, end) = (file.current.len(), offset + outcome.part(count));
         let fitting = disk.limit_growth(len, end).saturating_sub(offset);
         if fitting > 0 {
@@ -182,7 +182,7 @@ impl File for SimulatedFile {
         self.check_end(Operation::SetLen, Some(len))?;
         let mut disk = self.disk.state();
         let outcome = disk.faults.next_outcome(Operation::SetLen, &self.path)?;
-        let mut file = lock_part(&self.node);
+        let mut file = self.node.lock();
         if outcome.happens() {
             let old = file.current.len();
             if disk.limit_growth(old, len) < len {
@@ -198,7 +198,7 @@ impl File for SimulatedFile {
         self.check_end(Operation::Write, Some(len))?;
         let mut disk = self.disk.state();
         let outcome = disk.faults.next_outcome(Operation::Write, &self.path)?;
-        let mut file = lock_part(&self.node);
+        let mut file = self.node.lock();
         let offset = file.current.len();
         let missing = len.saturating_sub(offset);
         let end = disk.limit_growth(offset, offset + outcome.part(missing));
@@ -218,7 +218,7 @@ impl File for SimulatedFile {
     fn sync(&self) -> Result<(), DiskError> {
         let mut disk = self.disk.state();
         let outcome = disk.faults.next_outcome(Operation::Sync, &self.path)?;
-        let mut file = lock_part(&self.node);
+        let mut file = self.node.lock();
         match &outcome {
             Outcome::Fails { .. } => file.unsynced.fail_sync(),
             _ if outcome.happens() => {
@@ -235,6 +235,6 @@ impl File for SimulatedFile {
         disk.faults
             .next_outcome(Operation::Size, &self.path)?
             .into_result()?;
-        Ok(lock_part(&self.node).current.len())
+        Ok(self.node.lock().current.len())
     }
 }

@@ -3,10 +3,9 @@
 use super::content::Content;
 use super::directory::{Directory, NameChange, Node};
 use super::file::FileState;
-use super::lock_part;
-use sqlrep_env::SimulatedEntropy;
+use sqlrep_env::{Lock, SimulatedEntropy};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Specifies which data is lost in a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,14 +32,14 @@ pub enum Loss {
 struct TreeCopier {
     loss: Loss,
     random: Option<SimulatedEntropy>,
-    files: BTreeMap<usize, Arc<Mutex<FileState>>>,
-    directories: BTreeMap<usize, Arc<Mutex<Directory>>>,
+    files: BTreeMap<usize, Arc<Lock<FileState>>>,
+    directories: BTreeMap<usize, Arc<Lock<Directory>>>,
     contents: BTreeMap<usize, Content>,
     lost: u64,
 }
 
 /// Returns the tree after `loss`, and the number of unsynced changes that were lost or torn.
-pub(super) fn after(root: &Arc<Mutex<Directory>>, loss: Loss) -> (Arc<Mutex<Directory>>, u64) {
+pub(super) fn after(root: &Arc<Lock<Directory>>, loss: Loss) -> (Arc<Lock<Directory>>, u64) {
     let random = match loss {
         Loss::Random { seed } => Some(SimulatedEntropy::new(seed)),
         Loss::Nothing | Loss::Everything => None,
@@ -65,26 +64,26 @@ impl TreeCopier {
         }
     }
 
-    fn file(&mut self, old: &Arc<Mutex<FileState>>) -> Arc<Mutex<FileState>> {
+    fn file(&mut self, old: &Arc<Lock<FileState>>) -> Arc<Lock<FileState>> {
         let address = Arc::as_ptr(old).addr();
         if self.loss == Loss::Nothing {
-            let copy = || Arc::new(Mutex::new(lock_part(old).clone()));
+            let copy = || Arc::new(Lock::new(old.lock().clone()));
             return self.files.entry(address).or_insert_with(copy).clone();
         }
         let content = self.contents.entry(address).or_insert_with(|| {
-            let (content, lost) = lock_part(old).after_power_loss(self.random.as_ref());
+            let (content, lost) = old.lock().after_power_loss(self.random.as_ref());
             self.lost += lost;
             content
         });
-        Arc::new(Mutex::new(FileState::durable(content.clone())))
+        Arc::new(Lock::new(FileState::durable(content.clone())))
     }
 
-    fn directory(&mut self, old: &Arc<Mutex<Directory>>) -> Arc<Mutex<Directory>> {
+    fn directory(&mut self, old: &Arc<Lock<Directory>>) -> Arc<Lock<Directory>> {
         let address = Arc::as_ptr(old).addr();
         if let Some(known) = self.directories.get(&address) {
             return known.clone();
         }
-        let old = lock_part(old);
+        let old = old.lock();
         let directory = if self.loss == Loss::Nothing {
             self.whole(&old)
         } else {
@@ -92,7 +91,7 @@ impl TreeCopier {
             self.lost += lost;
             Directory::durable(self.names(&names))
         };
-        let new = Arc::new(Mutex::new(directory));
+        let new = Arc::new(Lock::new(directory));
         self.directories.insert(address, new.clone());
         new
     }

@@ -29,15 +29,9 @@ use content::Content;
 use directory::{Directory, Node, Tree};
 use fault::Faults;
 use file::FileState;
-use sqlrep_env::{Entropy, SimulatedEntropy};
+use sqlrep_env::{Entropy, Lock, SimulatedEntropy};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// Locks one part of the disk. The caller holds the lock of the whole disk, so this lock is never
-/// contended.
-fn lock_part<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
-    part.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use std::sync::{Arc, MutexGuard};
 
 /// A simulated data directory. Clones refer to the same disk.
 #[derive(Clone)]
@@ -47,12 +41,12 @@ struct Shared {
     seed: u64,
     /// Number of unsynced changes that were lost or torn in the crash that created this disk.
     lost: u64,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        lock_part(&self.state)
+        self.state.lock()
     }
 }
 
@@ -94,7 +88,7 @@ impl SimulatedDisk {
         Self::with(seed, Arc::default(), 0)
     }
 
-    fn with(seed: u64, root: Arc<Mutex<Directory>>, lost: u64) -> Self {
+    fn with(seed: u64, root: Arc<Lock<Directory>>, lost: u64) -> Self {
         let state = State {
             tree: Tree { root },
             faults: Faults::new(seed),
@@ -107,7 +101,7 @@ impl SimulatedDisk {
         Self(Arc::new(Shared {
             seed,
             lost,
-            state: Mutex::new(state),
+            state: Lock::new(state),
         }))
     }
 
@@ -210,7 +204,7 @@ impl SimulatedDisk {
     pub fn read_file(&self, path: &str) -> Option<Vec<u8>> {
         let state = self.0.state();
         let file = state.tree.file(Operation::Read, path).ok()?;
-        let bytes = lock_part(&file).current.to_vec();
+        let bytes = file.lock().current.to_vec();
         Some(bytes)
     }
 
@@ -228,13 +222,13 @@ impl SimulatedDisk {
             .tree
             .parent(Operation::Write, path)
             .expect("the parent directory must exist");
-        let mut directory = lock_part(&directory);
+        let mut directory = directory.lock();
         let file = match directory.current.get(name) {
             Some(Node::Directory(_)) => panic!("{path} is a directory"),
             Some(Node::File(file)) => file.clone(),
             None => Arc::default(),
         };
-        *lock_part(&file) = FileState::durable(content);
+        *file.lock() = FileState::durable(content);
         directory.link_durably(name, Node::File(file));
     }
 
@@ -250,7 +244,7 @@ impl SimulatedDisk {
             .tree
             .file(Operation::Write, path)
             .expect("the file to corrupt must exist");
-        let mut file = lock_part(&file);
+        let mut file = file.lock();
         assert!(
             xor != 0 && offset < file.current.len(),
             "no byte of {path} would change"

@@ -6,11 +6,11 @@
 
 use crate::CallerLimits;
 use sqlrep_access::AuthCache;
-use sqlrep_env::MemoryBudget;
+use sqlrep_env::{Lock, MemoryBudget};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -33,7 +33,7 @@ pub(crate) struct ClientLimiter {
     /// Connection limits for a loopback address and for any other address.
     connections_max: [usize; 2],
     bodies_bytes_max: usize,
-    addresses: Mutex<BTreeMap<IpAddr, AddressState>>,
+    addresses: Lock<BTreeMap<IpAddr, AddressState>>,
 }
 
 /// The state of one connection. It holds one of its address's connection slots until it is dropped.
@@ -71,15 +71,12 @@ impl ClientLimiter {
                 .map(|limit| limits.connections_max.unwrap_or(limit)),
             bodies_bytes_max: limits.bodies_bytes_max.unwrap_or(bodies_bytes_max),
             limits,
-            addresses: Mutex::default(),
+            addresses: Lock::default(),
         })
     }
 
     fn addresses(&self) -> MutexGuard<'_, BTreeMap<IpAddr, AddressState>> {
-        // Poisoning is harmless: no update under this lock can panic halfway.
-        self.addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     /// Admits a connection, or returns `None` if its address has reached the connection limit.

@@ -15,6 +15,7 @@ use hyper::header::{
 use hyper::upgrade::OnUpgrade;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use sqlrep_env::Lock;
 use sqlrep_hrana::{
     Authenticator, Hrana, HranaError, HttpResponse as HranaResponse, RequestOptions, Rights,
     accept_key, auth_error, subprotocol,
@@ -22,12 +23,12 @@ use sqlrep_hrana::{
 use sqlrep_service::ShutdownSignal;
 use std::borrow::Cow;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::OnceCell;
 
 /// A connection's pending WebSocket upgrade, which takes effect after its last HTTP response.
 #[derive(Default)]
-pub(crate) struct Upgrade(Mutex<Option<(OnUpgrade, Selector)>>);
+pub(crate) struct Upgrade(Lock<Option<(OnUpgrade, Selector)>>);
 
 fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
@@ -80,8 +81,7 @@ impl Upgrade {
         if let Some(protocol) = protocol {
             response_headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
         }
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((hyper::upgrade::on(request), selector));
+        *self.0.lock() = Some((hyper::upgrade::on(request), selector));
         Some(response)
     }
 
@@ -93,7 +93,7 @@ impl Upgrade {
         client: IpAddr,
         mut shutdown: ShutdownSignal,
     ) {
-        let upgrade = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let upgrade = self.0.lock().take();
         let Some((upgrade, selector)) = upgrade else {
             return;
         };

@@ -6,10 +6,11 @@
 use super::running::{Progress, Running, Tracker};
 use super::texts::Texts;
 use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, WriteError};
+use sqlrep_env::Lock;
 use sqlrep_service::Executed;
 use sqlrep_service::monitor::ActivityKind;
 use sqlrep_sql::Request;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// Lists a queued write until it has a result, or until it is dropped.
 pub(crate) struct QueuedWrite {
@@ -17,14 +18,10 @@ pub(crate) struct QueuedWrite {
     running: Arc<Running>,
 }
 
-fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
-    progress.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl QueuedWrite {
     pub(crate) fn new(tracker: &Arc<Tracker>, request: &Request) -> Arc<Self> {
         let mut write = tracker.describe(ActivityKind::Write, None, Texts::of(request));
-        write.queued = Some(Mutex::new(Progress::Waiting));
+        write.queued = Some(Lock::new(Progress::Waiting));
         Arc::new(Self {
             running: tracker.insert(write),
             tracker: tracker.clone(),
@@ -33,7 +30,7 @@ impl QueuedWrite {
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
         let progress = self.running.queued.as_ref();
-        lock(progress.expect("a queued write has a progress"))
+        progress.expect("a queued write has a progress").lock()
     }
 
     pub(crate) fn cancellation(&self) -> Cancellation {
@@ -86,7 +83,7 @@ impl Drop for QueuedWrite {
 impl Tracker {
     /// Cancels `write` if it is a queued write whose progress is `expected`.
     pub(crate) fn cancel_queued(&self, write: &Arc<Running>, expected: Progress) {
-        let Some(mut progress) = write.queued.as_ref().map(lock) else {
+        let Some(mut progress) = write.queued.as_ref().map(Lock::lock) else {
             return;
         };
         if *progress == expected && write.ended.get().is_none() {

@@ -4,13 +4,13 @@ use super::slow_log::SlowLog;
 use super::statistics::Statistics;
 use super::texts::Texts;
 use sqlrep_core::{Cancellation, NodeId, WriteError};
-use sqlrep_env::{Clock, Moment};
+use sqlrep_env::{Clock, Lock, Moment};
 use sqlrep_service::monitor::{ActivityId, ActivityKind, Caller, Grouping, StatementTotals};
 use sqlrep_service::{Response, SessionId};
 use sqlrep_sql::{Reply, Request};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 /// Maximum number of sessions whose last request is remembered. A session that times out on another
@@ -28,7 +28,7 @@ pub(crate) struct Running {
     pub(crate) since: Moment,
     pub(crate) cancellation: Cancellation,
     /// Present for a write in a protocol's queue.
-    pub(crate) queued: Option<Mutex<Progress>>,
+    pub(crate) queued: Option<Lock<Progress>>,
     /// Set when the request ends, to whether it was canceled.
     pub(crate) ended: OnceLock<bool>,
 }
@@ -69,7 +69,7 @@ pub(crate) struct Tracker {
     /// The named database for which new requests are listed.
     database: Option<Arc<str>>,
     next: Arc<AtomicU64>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Lock<State>>,
     slow_log: Arc<SlowLog>,
 }
 
@@ -101,7 +101,7 @@ impl Tracker {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Lists a request outside a transaction.

@@ -1,9 +1,8 @@
 //! Logs the requests that take too long.
 
-use sqlrep_env::Moment;
+use sqlrep_env::{Lock, Moment};
 use sqlrep_service::monitor::Caller;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Maximum number of lines per second. Without a leader, every waiting write fails slowly.
@@ -13,7 +12,7 @@ pub(super) struct SlowLog {
     /// `None` disables the log.
     threshold: Option<Duration>,
     count: AtomicU64,
-    window: Mutex<Window>,
+    window: Lock<Window>,
 }
 
 #[derive(Default)]
@@ -44,7 +43,7 @@ impl SlowLog {
         Self {
             threshold,
             count: AtomicU64::new(0),
-            window: Mutex::default(),
+            window: Lock::default(),
         }
     }
 
@@ -65,8 +64,7 @@ impl SlowLog {
         outcome: &str,
     ) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        let window = self.window.lock();
-        let Some(omitted) = window.unwrap_or_else(PoisonError::into_inner).admit(now) else {
+        let Some(omitted) = self.window.lock().admit(now) else {
             return;
         };
         tracing::warn!(

@@ -7,9 +7,10 @@ use roaring::RoaringBitmap;
 use sqlrep_backup::databases::{Buffers, digest};
 use sqlrep_backup::{BackupError, Stamp};
 use sqlrep_core::{Catalog, DatabaseId, DatabaseRow};
+use sqlrep_env::Lock;
 use sqlrep_store::{EntryEnd, PageNumber, PinKind, Store, TenantObserver, TenantState};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// Number of checksums of all databases from which only the oldest and the newest are kept. During
 /// an outage, the destination has one of the oldest states.
@@ -50,12 +51,12 @@ struct Records {
 
 /// The part of the tracker that the store refers to.
 #[derive(Default)]
-struct Observer(Mutex<Records>);
+struct Observer(Lock<Records>);
 
 impl Observer {
     fn lock(&self) -> MutexGuard<'_, Records> {
         // Nothing that runs under this lock can panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

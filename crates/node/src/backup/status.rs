@@ -3,10 +3,10 @@
 use super::lag::Lag;
 use sqlrep_backup::FileId;
 use sqlrep_core::LogIndex;
+use sqlrep_env::Lock;
 use sqlrep_service::BackupStatus;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -43,7 +43,7 @@ pub(crate) struct BackupState {
     status: watch::Sender<BackupStatus>,
     /// The highest backed-up index that the status has had.
     highest_index: AtomicU64,
-    lag: Mutex<Lag>,
+    lag: Lock<Lag>,
     lost_databases: AtomicU64,
     urgent: Notify,
     urgent_databases: Notify,
@@ -51,7 +51,7 @@ pub(crate) struct BackupState {
     shutdown: Notify,
     /// Signals that the upload loop has paused.
     paused: Notify,
-    damage: Mutex<Option<PendingRepair>>,
+    damage: Lock<Option<PendingRepair>>,
     /// Whether this node has maintained the destination since it started.
     has_owned: AtomicBool,
     /// Whether the owner that this cluster would succeed may have been running at the last check.
@@ -69,34 +69,29 @@ impl BackupState {
         Self {
             status: watch::Sender::new(status),
             highest_index: AtomicU64::new(0),
-            lag: Mutex::default(),
+            lag: Lock::default(),
             lost_databases: AtomicU64::new(0),
             urgent: Notify::new(),
             urgent_databases: Notify::new(),
             shutdown: Notify::new(),
             paused: Notify::new(),
-            damage: Mutex::default(),
+            damage: Lock::default(),
             has_owned: AtomicBool::new(false),
             is_contested: AtomicBool::new(false),
             is_separate: AtomicBool::new(false),
         }
     }
 
-    fn lag(&self) -> MutexGuard<'_, Lag> {
-        // A panic cannot leave the queue in an invalid state.
-        self.lag.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the last applied index.
     pub(super) fn record_applied(&self, last: Option<LogIndex>, now_unix_ms: u64) {
         if let (Some(last), stored) = (last, self.index()) {
-            self.lag().record(last, stored, now_unix_ms);
+            self.lag.lock().record(last, stored, now_unix_ms);
         }
     }
 
     pub(crate) fn status(&self, now_unix_ms: u64) -> BackupStatus {
         let mut status = self.status.borrow().clone();
-        status.behind_ms = self.lag().millis(status.index, now_unix_ms);
+        status.behind_ms = self.lag.lock().millis(status.index, now_unix_ms);
         status
     }
 
@@ -170,23 +165,18 @@ impl BackupState {
         self.is_contested.store(is_contested, Ordering::Relaxed);
     }
 
-    fn lock_damage(&self) -> MutexGuard<'_, Option<PendingRepair>> {
-        // The value is only ever replaced as a whole.
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn damage(&self) -> Option<PendingRepair> {
-        self.lock_damage().clone()
+        self.damage.lock().clone()
     }
 
     pub(super) fn take_damage(&self) -> Option<PendingRepair> {
-        self.lock_damage().take()
+        self.damage.lock().take()
     }
 
     /// Records that the backup can't be restored, and wakes the upload loop. No log entry counts as
     /// backed up until the damage has been repaired.
     pub(super) fn report_damage(&self, error: &dyn Display, file: Option<FileId>) {
-        let mut damage = self.lock_damage();
+        let mut damage = self.damage.lock();
         if damage.is_some() {
             return;
         }
@@ -204,7 +194,7 @@ impl BackupState {
 
     /// Publishes the backed-up index, unless the destination is known to be damaged.
     pub(super) fn report_progress(&self, progress: Progress) {
-        let damage = self.lock_damage();
+        let damage = self.damage.lock();
         if damage.is_some() {
             return;
         }

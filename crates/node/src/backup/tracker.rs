@@ -5,9 +5,10 @@ use super::changes::Changes;
 use super::history::{Ancestry, History, State};
 use roaring::RoaringBitmap;
 use sqlrep_backup::Stamp;
+use sqlrep_env::Lock;
 use sqlrep_store::{PageNumber, Pin, PinKind, Store};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Maximum number of milestones.
 const MILESTONES_MAX: usize = 64;
@@ -38,7 +39,7 @@ impl Recent {
 /// Tracks changed pages. It is shared by the tracking task and the upload task.
 pub(crate) struct Tracker {
     store: Arc<Store>,
-    history: Mutex<Recent>,
+    history: Lock<Recent>,
 }
 
 /// Returns the last log index applied to `state`.
@@ -52,7 +53,7 @@ impl Tracker {
         let state = Arc::new(store.pin(PinKind::Backup));
         let changes = Changes::after(index(&state));
         let milestones = VecDeque::from([(index(&state), state.end().checksum.0)]);
-        let history = Mutex::new(Recent {
+        let history = Lock::new(Recent {
             changes,
             state,
             milestones,
@@ -60,15 +61,10 @@ impl Tracker {
         Self { store, history }
     }
 
-    fn history(&self) -> MutexGuard<'_, Recent> {
-        // Nothing that runs under this lock can panic.
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Remembers the checksum at a log index that the leader has uploaded.
     pub(super) fn remember_index(&self, index: u64) {
         if let Some(checksum) = self.store.checksum_at(index) {
-            self.history().remember(index, checksum.0);
+            self.history.lock().remember(index, checksum.0);
         }
     }
 
@@ -77,7 +73,7 @@ impl Tracker {
         let index = index.min(self.newest().index);
         let exact = self.store.checksum_at(index).map(|sum| (index, sum.0));
         exact.or_else(|| {
-            let history = self.history();
+            let history = self.history.lock();
             let milestones = history.milestones.iter().copied();
             milestones.filter(|state| state.0 <= index).max()
         })
@@ -87,7 +83,7 @@ impl Tracker {
     pub(super) fn had_checksum(&self, checksum: u64) -> bool {
         let state = self.newest();
         let is_equal = |(_, known): &(u64, u64)| *known == checksum;
-        state.checksum() == checksum || self.history().milestones.iter().any(is_equal)
+        state.checksum() == checksum || self.history.lock().milestones.iter().any(is_equal)
     }
 }
 
@@ -100,7 +96,7 @@ impl History for Tracker {
         let at_stamp = self.store.checksum_at(stamp.index);
         let at_stamp = at_stamp.map(|checksum| (stamp.index, checksum.0));
         let current = (state.index, state.checksum());
-        let history = self.history();
+        let history = self.history.lock();
         let known = history.milestones.iter().copied().chain(at_stamp);
         let (mut equal, mut differs) = (None, false);
         for (index, checksum) in known.chain([current]) {
@@ -117,11 +113,11 @@ impl History for Tracker {
     }
 
     fn remember(&self, state: &State) {
-        self.history().remember(state.index, state.checksum());
+        self.history.lock().remember(state.index, state.checksum());
     }
 
     fn since(&self, from: Option<u64>) -> (State, Option<RoaringBitmap>) {
-        let mut history = self.history();
+        let mut history = self.history.lock();
         let newest = Arc::new(self.store.pin(PinKind::Backup));
         match newest.changed_since(&history.state) {
             Some(pages) => {

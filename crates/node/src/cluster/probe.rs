@@ -10,11 +10,11 @@ use crate::peer::{self, PeerRequest, PeerResponse, Peers};
 use crate::requests::{InitialDataGate, handle_read_failure};
 use crate::storage::Storage;
 use sqlrep_core::{NodeId, PeerError};
-use sqlrep_env::Actor;
+use sqlrep_env::{Actor, Lock};
 use sqlrep_replica::LocalReader;
 use sqlrep_service::Health;
 use sqlrep_sql::{ReadLimits, Request};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
@@ -39,7 +39,7 @@ pub(crate) struct Probes {
     reader: OnceLock<Actor<LocalReader>>,
     database: Arc<Check>,
     /// The most recent leader and the check that probes it.
-    leader: Mutex<Option<(NodeId, Arc<Check>)>>,
+    leader: Lock<Option<(NodeId, Arc<Check>)>>,
 }
 
 /// A check with at most one run in progress, regardless of how many callers wait for it.
@@ -109,7 +109,7 @@ impl Probes {
             settings,
             reader: OnceLock::new(),
             database: Arc::default(),
-            leader: Mutex::default(),
+            leader: Lock::default(),
         }
     }
 
@@ -182,7 +182,7 @@ impl Probes {
 
     /// Returns the check that probes `leader`. Results for a previous leader are discarded.
     fn leader_check(&self, leader: NodeId) -> Arc<Check> {
-        let mut current = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.leader.lock();
         current.take_if(|(checked, _)| *checked != leader);
         let (_, check) = current.get_or_insert_with(|| (leader, Arc::default()));
         check.clone()

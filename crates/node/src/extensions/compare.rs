@@ -12,11 +12,12 @@ use crate::peer::{self, PeerResponse, Peers, advertised};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::NodeId;
+use sqlrep_env::Lock;
 use sqlrep_service::{ExtensionFile, ExtensionStatus};
 use std::collections::BTreeMap;
 use std::env::consts::{ARCH, OS};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The subdirectory of the data directory that holds the copies.
@@ -71,22 +72,18 @@ impl Inventory {
 /// This node's extensions, and the result of the last comparison.
 pub(crate) struct ExtensionState {
     files: Vec<ExtensionFile>,
-    differences: Mutex<BTreeMap<NodeId, String>>,
+    differences: Lock<BTreeMap<NodeId, String>>,
 }
 
 impl ExtensionState {
     pub(crate) fn new(files: Vec<ExtensionFile>) -> Self {
-        let differences = Mutex::default();
+        let differences = Lock::default();
         Self { files, differences }
-    }
-
-    fn differences(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        (self.differences.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the number of members whose extensions differ from this node's.
     pub(crate) fn difference_count(&self) -> usize {
-        self.differences().len()
+        self.differences.lock().len()
     }
 
     pub(crate) fn status(&self, data_directory: &str) -> ExtensionStatus {
@@ -97,13 +94,13 @@ impl ExtensionState {
             .to_string();
         status.files.clone_from(&self.files);
         status.built_in = sqlrep_vfs::BUILT_IN_EXTENSIONS.map(str::to_owned).into();
-        status.differences = self.differences().values().cloned().collect();
+        status.differences = self.differences.lock().values().cloned().collect();
         status
     }
 
     /// Stores the result for one member, and logs it if it has changed.
     fn record(&self, node: NodeId, difference: Option<String>) {
-        let mut known = self.differences();
+        let mut known = self.differences.lock();
         match difference {
             Some(text) if known.get(&node) != Some(&text) => {
                 tracing::warn!("{text}; start all nodes with the same --extensions-path");
@@ -131,7 +128,7 @@ pub(crate) async fn follow(peers: Peers, state: Arc<ExtensionState>) {
     let (own, membership) = (Inventory::new(&state.files), peers.member.membership());
     loop {
         let cluster = membership.borrow().clone();
-        (state.differences()).retain(|node, _| cluster.members.contains_key(node));
+        (state.differences.lock()).retain(|node, _| cluster.members.contains_key(node));
         let others = cluster.members.keys().copied();
         let others = others.filter(|node| *node != peers.node);
         let compare = async |node| {

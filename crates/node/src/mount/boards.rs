@@ -32,7 +32,7 @@ use sqlrep_store::{Checksum, Pin, PinKind, Store};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -85,7 +85,7 @@ struct State {
 
 pub(super) struct Boards {
     store: Arc<Store>,
-    state: Mutex<State>,
+    state: Lock<State>,
     /// It may be locked while `state` is, but not the other way around.
     reuse: Lock<Reuse>,
     /// Notified whenever [`State::is_unused`] may have become false.
@@ -168,14 +168,14 @@ impl Boards {
     pub(super) fn new(store: Arc<Store>) -> Self {
         Self {
             store,
-            state: Mutex::default(),
+            state: Lock::default(),
             reuse: Lock::default(),
             used: Notify::new(),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Initializes an empty file as a board.

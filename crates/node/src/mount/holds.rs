@@ -28,7 +28,7 @@ use sqlrep_sql::Reply;
 use sqlrep_store::{Checksum, PageCount, Store};
 use sqlrep_wal_sm::{PageChunk, PageCommit, StagedPages};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -92,7 +92,7 @@ pub(super) fn time_for(commits: &[PendingCommit], wait: Duration) -> Duration {
 }
 
 #[derive(Default)]
-struct Holds(Mutex<BTreeMap<HoldId, Hold>>);
+struct Holds(Lock<BTreeMap<HoldId, Hold>>);
 
 /// The description of a client, and the name of its database unless that is the default one.
 type Holder = (String, Option<String>);
@@ -110,7 +110,7 @@ struct Hold {
 
 impl Holds {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<HoldId, Hold>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Extends the lease of a hold, and calls `access` with the hold.

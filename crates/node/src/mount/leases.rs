@@ -8,11 +8,11 @@ use crate::settings::{Instance, SharedSettings, StoredSettings};
 use crate::storage::Storage;
 use bytes::Bytes;
 use sqlrep_core::{ReadBound, ReadLevel, Term, WriteError};
-use sqlrep_env::{Clock, Moment};
+use sqlrep_env::{Clock, Lock, Moment};
 use sqlrep_pages_wire::singleton::CALL_MAX;
 use sqlrep_service::monitor::SingletonStatus;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -25,7 +25,7 @@ type Renewals = BTreeMap<(Term, u64), Moment>;
 pub(crate) struct Leases {
     peers: Peers,
     clock: Arc<dyn Clock>,
-    renewals: Mutex<Renewals>,
+    renewals: Lock<Renewals>,
     settings: SharedSettings,
     fence: Arc<Fence>,
     roster: Roster,
@@ -41,7 +41,7 @@ impl Leases {
         Self {
             peers,
             clock: storage.env().clock.clone(),
-            renewals: Mutex::default(),
+            renewals: Lock::default(),
             settings: storage.settings.clone(),
             fence,
             roster: Roster::default(),
@@ -54,7 +54,7 @@ impl Leases {
 
     /// Gives access to the time from which a generation's lease counts.
     fn with_renewal<T>(&self, key: (Term, u64), access: impl FnOnce(&mut Moment) -> T) -> T {
-        let mut renewals = self.renewals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut renewals = self.renewals.lock();
         // Forgetting a renewal only makes its lease longer.
         if renewals.len() > 16 * SINGLETONS_MAX {
             renewals.clear();

@@ -3,11 +3,12 @@
 //!
 //! Invariant: the cache has followed a state before any client learns of that state.
 
+use sqlrep_env::Lock;
 use sqlrep_pages_wire::{State, shared_pages};
 use sqlrep_store::{Checksum, Pin};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Maximum number of slots that are cleared one by one. Clearing the whole cache is faster then.
 const CLEARED_SLOTS_MAX: usize = 4096;
@@ -34,7 +35,7 @@ pub trait CacheMemory: Send + Sync {
 
 pub(super) struct SharedCache {
     memory: Arc<dyn CacheMemory>,
-    contents: Mutex<Contents>,
+    contents: Lock<Contents>,
 }
 
 #[derive(Default)]
@@ -47,12 +48,8 @@ struct Contents {
 
 impl SharedCache {
     pub(super) fn new(memory: Arc<dyn CacheMemory>) -> Self {
-        let contents = Mutex::default();
+        let contents = Lock::default();
         Self { memory, contents }
-    }
-
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn slot(&self, state: &State, number: u32) -> Option<(usize, usize)> {
@@ -61,7 +58,7 @@ impl SharedCache {
 
     /// Removes the pages that are outdated in `state`, which describes `pin`.
     pub(super) fn follow(&self, pin: &Pin, state: State) -> io::Result<()> {
-        let (mut contents, generation) = (self.contents(), pin.generation());
+        let (mut contents, generation) = (self.contents.lock(), pin.generation());
         let Contents { newest, slots } = &mut *contents;
         if newest.is_some_and(|(own, it)| (own, it.index) >= (generation, state.index)) {
             return Ok(());
@@ -93,7 +90,7 @@ impl SharedCache {
 
     /// Stores a page of `state`, unless the cache has moved past that state.
     pub(super) fn insert(&self, state: &State, number: u32, image: &[u8]) {
-        let mut contents = self.contents();
+        let mut contents = self.contents.lock();
         let is_same = |it: &State| it.generation == state.generation && it.has_same_pages(state);
         let newest = contents.newest.map(|(_, newest)| newest).filter(is_same);
         let (Some(newest), Some((slot, offset))) = (newest, self.slot(state, number)) else {

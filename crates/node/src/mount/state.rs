@@ -17,8 +17,9 @@ use crate::storage::Storage;
 use futures_util::future::BoxFuture;
 use sqlrep_core::{EntryId, NodeId};
 use sqlrep_disk::Disk;
+use sqlrep_env::Lock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use tokio::time::{sleep_until, timeout_at};
 
 /// The mounts of one database.
@@ -40,9 +41,9 @@ pub(crate) struct NodeMounts {
     pub(crate) supervisors: Supervisors,
     pub(crate) unreplicated: Unreplicated,
     /// The databases that are mounted. All sockets of a database must see the same commits.
-    databases: Mutex<Vec<Weak<Mounts>>>,
+    databases: Lock<Vec<Weak<Mounts>>>,
     /// The boards of the databases that are mounted with leases.
-    leased: Mutex<Vec<Weak<Boards>>>,
+    leased: Lock<Vec<Weak<Boards>>>,
     board_worker: LazyWorker,
     is_mounted: OnceLock<()>,
     has_chains: OnceLock<()>,
@@ -59,8 +60,8 @@ pub(crate) struct NodeMounts {
     pub(super) writer_process: AtomicU64,
 }
 
-fn lock<T>(list: &Mutex<Vec<Weak<T>>>) -> MutexGuard<'_, Vec<Weak<T>>> {
-    let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
+fn lock<T>(list: &Lock<Vec<Weak<T>>>) -> MutexGuard<'_, Vec<Weak<T>>> {
+    let mut list = list.lock();
     list.retain(|one| one.strong_count() > 0);
     list
 }
@@ -83,8 +84,8 @@ impl NodeMounts {
             disk,
             holds: HoldService::new(workers.clone(), storage.settings.clone(), fence),
             workers,
-            databases: Mutex::default(),
-            leased: Mutex::default(),
+            databases: Lock::default(),
+            leased: Lock::default(),
             board_worker: LazyWorker::new("boards", storage.env().executor.clone()),
             is_mounted: OnceLock::new(),
             has_chains: OnceLock::new(),

@@ -9,11 +9,12 @@ use crate::requests::InitialDataGate;
 use crate::settings::Instance;
 use crate::storage::Storage;
 use sqlrep_core::{ReadLevel, WriteError};
+use sqlrep_env::Lock;
 use sqlrep_pages_wire::singleton::{
     Action, CALL_MAX, Incumbent, Reply, Request, Watch, check_name,
 };
 use sqlrep_pages_wire::{Failure, FailureKind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,7 +28,7 @@ pub(crate) struct Supervisors {
     storage: Storage,
     gate: Arc<InitialDataGate>,
     /// The descriptions of the connected clients that have an earlier library.
-    earlier: Mutex<Vec<Weak<str>>>,
+    earlier: Lock<Vec<Weak<str>>>,
 }
 
 fn rejected(why: impl Into<String>) -> Failure {
@@ -60,7 +61,7 @@ fn reply(tenure: Tenure) -> Reply {
 
 impl Supervisors {
     pub(super) fn new(peers: Peers, storage: Storage, gate: Arc<InitialDataGate>) -> Self {
-        let earlier = Mutex::default();
+        let earlier = Lock::default();
         Self {
             peers,
             storage,
@@ -70,7 +71,7 @@ impl Supervisors {
     }
 
     fn earlier(&self) -> MutexGuard<'_, Vec<Weak<str>>> {
-        let mut all = self.earlier.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.earlier.lock();
         all.retain(|client| client.strong_count() > 0);
         all
     }

@@ -1,8 +1,9 @@
 //! The reports of ordinary SQLite files next to mounts, from the server and from FUSE daemons.
 
+use sqlrep_env::Lock;
 use sqlrep_service::monitor::{Problem, ProblemKind};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -14,11 +15,11 @@ const DIRECTORIES_MAX: usize = 64;
 type Reports = BTreeMap<String, (Instant, String)>;
 
 #[derive(Default)]
-pub(crate) struct Unreplicated(Mutex<Reports>);
+pub(crate) struct Unreplicated(Lock<Reports>);
 
 impl Unreplicated {
     fn current(&self) -> MutexGuard<'_, Reports> {
-        let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.0.lock();
         reports.retain(|_, (at, _)| at.elapsed() < VALID_FOR);
         reports
     }

@@ -12,7 +12,8 @@
 use crate::NodeError;
 use sqlrep_core::{EntryId, LogIndex, Term};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
-use std::sync::{Arc, Mutex, PoisonError};
+use sqlrep_env::Lock;
+use std::sync::Arc;
 
 const FILE: &str = "applying";
 const FORMAT: &str = "sqlrep applying 1";
@@ -23,7 +24,7 @@ pub(super) struct ReplayRecorder {
     disk: Arc<dyn Disk>,
     last: Option<EntryId>,
     /// The open file, or `None` once recording has stopped.
-    file: Mutex<Option<Arc<dyn File>>>,
+    file: Lock<Option<Arc<dyn File>>>,
 }
 
 impl ReplayRecorder {
@@ -36,7 +37,7 @@ impl ReplayRecorder {
         let recorder = Self {
             disk,
             last: last.filter(|last| Some(*last) > durable),
-            file: Mutex::default(),
+            file: Lock::default(),
         };
         match recorder.last {
             Some(_) => recorder.set_file(recorder.disk.open(FILE, OpenMode::Create).map(Some)),
@@ -47,11 +48,7 @@ impl ReplayRecorder {
 
     /// Records that entry `id` is about to be applied.
     pub(super) fn record(&self, id: EntryId) {
-        let file = self
-            .file
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let file = self.file.lock().clone();
         let Some(file) = file else { return };
         if Some(id) > self.last {
             drop(file);
@@ -69,7 +66,7 @@ impl ReplayRecorder {
             tracing::warn!(%error, "failed to record the entry being replayed");
             None
         });
-        *self.file.lock().unwrap_or_else(PoisonError::into_inner) = file;
+        *self.file.lock() = file;
     }
 
     /// Returns the entry that the previous process was replaying, or `None` if its replay completed

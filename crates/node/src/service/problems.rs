@@ -2,9 +2,9 @@
 
 use super::key_table;
 use sqlrep_core::{MemberStatus, Role};
+use sqlrep_env::Lock;
 use sqlrep_service::monitor::{Problem, ProblemKind as Kind, ProblemSource, RecentIncrease};
 use sqlrep_service::{Admin, FeedStatus, Histogram, Status, TWO_VOTERS, Task};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -52,8 +52,8 @@ pub(crate) struct Problems {
     counters: [RecentIncrease; COUNTERS.len()],
     gaps: RecentIncrease,
     dropped: RecentIncrease,
-    syncs: Mutex<SyncWindow>,
-    sources: Mutex<Vec<ProblemSource>>,
+    syncs: Lock<SyncWindow>,
+    sources: Lock<Vec<ProblemSource>>,
 }
 
 impl Problems {
@@ -63,14 +63,13 @@ impl Problems {
             counters: Default::default(),
             gaps: RecentIncrease::default(),
             dropped: RecentIncrease::default(),
-            syncs: Mutex::default(),
-            sources: Mutex::default(),
+            syncs: Lock::default(),
+            sources: Lock::default(),
         }
     }
 
     pub(crate) fn watch(&self, source: ProblemSource) {
-        let sources = self.sources.lock();
-        sources.unwrap_or_else(PoisonError::into_inner).push(source);
+        self.sources.lock().push(source);
     }
 
     pub(super) fn of(&self, admin: &dyn Admin, raft: &sqlrep_core::Status) -> Vec<Problem> {
@@ -96,7 +95,7 @@ impl Problems {
         if let Some(feed) = admin.change_feed() {
             all.extend(self.of_feed(feed.status()));
         }
-        let sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let sources = self.sources.lock();
         all.extend(sources.iter().flat_map(|source| source()));
         all
     }
@@ -116,7 +115,7 @@ impl Problems {
             metric("disk_free_bytes"),
         ));
         let syncs = status.histograms.get("log_sync_seconds");
-        let mut window = self.syncs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.syncs.lock();
         if syncs.is_some_and(|syncs| window.is_slow(syncs)) {
             let message = "more than 1% of the recent syncs of the log took over 100 ms, which \
                 delays writes and elections; use a faster disk, or --profile=wide on all nodes if \

@@ -14,12 +14,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use sqlrep_access::read_text;
 use sqlrep_backup::{BackupError, BackupKey, Destination, FullBackup, Owner};
-use sqlrep_env::expand_variables;
+use sqlrep_env::{Lock, expand_variables};
 use sqlrep_http_api::duration;
 use sqlrep_node::Node;
 use sqlrep_service::{Task, TaskOutcome};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
@@ -82,7 +82,7 @@ pub struct AutoRestore {
     pub(crate) continue_on_failure: bool,
     pub(crate) source: FullBackup,
     /// The fingerprint of the last download.
-    fetched: Arc<Mutex<Option<String>>>,
+    fetched: Arc<Lock<Option<String>>>,
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
@@ -270,7 +270,7 @@ impl AutoRestore {
             Ok(file) => {
                 let fingerprint = content::fingerprint(file.path()).await;
                 let fingerprint = fingerprint.map_err(|error| error.to_string())?;
-                *self.fetched.lock().unwrap_or_else(PoisonError::into_inner) = Some(fingerprint);
+                *self.fetched.lock() = Some(fingerprint);
                 Ok(Some(file))
             }
             Err(why) if self.continue_on_failure && !exists => {

@@ -17,7 +17,6 @@ use sqlrep_node::{Lineage, Node};
 use sqlrep_service::Role;
 use std::io::Write;
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 use tempfile::NamedTempFile;
 use tokio::time::sleep;
@@ -57,11 +56,7 @@ impl AutoBackup {
         cluster: ClusterId,
         restore: &AutoRestore,
     ) -> Result<(), BackupError> {
-        let fetched = restore
-            .fetched
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let fetched = restore.fetched.lock().clone();
         match fetched {
             Some(state) if self.replaces(restore)? => {
                 self.restore_file(cluster)?
@@ -350,7 +345,7 @@ impl AutoRestore {
         let (store, prefix) = self.source.metadata()?;
         let file = RestoreFile::with_prefix(store, &prefix, cluster.0);
         let record = file.read().await?;
-        let fetched = self.fetched.lock().unwrap_or_else(PoisonError::into_inner);
+        let fetched = self.fetched.lock();
         let both = record.zip(fetched.as_deref());
         Ok(both.is_some_and(|(record, state)| record.check(state, None).is_ok()))
     }

@@ -3,29 +3,30 @@
 //! The node holds a shared lock on the mount's guard while there is a connection. Unlike a search
 //! for processes, that works across containers and users.
 
+use sqlrep_env::Lock;
 use sqlrep_pages_wire::Marker;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 pub(super) struct Usage {
     guard: PathBuf,
     /// All connections share one descriptor.
-    lock: Mutex<Weak<File>>,
+    lock: Lock<Weak<File>>,
 }
 
 impl Usage {
     pub(super) fn of(marker: &Path) -> Self {
         Self {
             guard: Marker::guard_path(marker),
-            lock: Mutex::default(),
+            lock: Lock::default(),
         }
     }
 
     /// Marks the mount as used until the result is dropped.
     pub(super) fn enter(&self) -> io::Result<Arc<File>> {
-        let mut lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lock = self.lock.lock();
         let file = match lock.upgrade() {
             Some(file) => file,
             None => Arc::new(File::open(&self.guard)?),

@@ -6,11 +6,12 @@ use super::{Client, REGISTERS};
 use crate::history::{CallResult, Operation};
 use crate::world::Stage;
 use sqlrep_core::ReadLevel;
+use sqlrep_env::Lock;
 use sqlrep_node::{BoardFile, CacheMemory, PageService, PageServiceOptions};
 use sqlrep_page_client::ClientError;
 use sqlrep_pages_wire::{Level, Request, board, shared_pages};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// The counter names for reads without a request, and for pages found in the shared cache.
 pub(crate) const COUNTERS: [&str; 2] = ["reads on a reused pin", "pages in the shared cache"];
@@ -18,11 +19,11 @@ pub(crate) const COUNTERS: [&str; 2] = ["reads on a reused pin", "pages in the s
 /// Smaller than most databases, so that pages share slots.
 const CACHE_BYTES: usize = 32 << 10;
 
-struct Memory(Mutex<Vec<u8>>);
+struct Memory(Lock<Vec<u8>>);
 
 impl Memory {
     fn contents(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -68,7 +69,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// Gives a mount leases, a board and a shared cache.
     pub(crate) fn attach(options: &mut PageServiceOptions) -> Self {
-        let memory = |bytes| Arc::new(Memory(Mutex::new(vec![0; bytes])));
+        let memory = |bytes| Arc::new(Memory(Lock::new(vec![0; bytes])));
         let (board, cache) = (memory(board::BYTES), memory(CACHE_BYTES));
         options.leases = true;
         options.board = Some(board.clone());

@@ -33,7 +33,7 @@ use crate::generation::Generation;
 use crate::journal::{JournalHeader, JournalWriter, journal_page_bytes};
 use crate::table::{self, TableFile, TableWriter};
 use crate::tenants::{self, Due, Rows, Tenants, manifest};
-use crate::{EntryEnd, StoreError, lock};
+use crate::{EntryEnd, StoreError};
 use part::{Part, Slice};
 use sqlrep_disk::{Disk, OpenMode};
 use sqlrep_env::DatabaseId;
@@ -129,7 +129,7 @@ pub(crate) fn journal_path(directory: &str) -> String {
 }
 
 fn status(generation: &Generation) -> MutexGuard<'_, CheckpointStatus> {
-    lock(&generation.directory().checkpoint)
+    generation.directory().checkpoint.lock()
 }
 
 impl Checkpoint {
@@ -471,7 +471,7 @@ impl CheckpointState {
     fn record_position(&mut self, root: &Generation) -> Result<(), StoreError> {
         debug_assert!(self.is_committed(), "the journal precedes the position");
         let record = root.record(self.end(), self.files).encode();
-        self.written.bytes += lock(&root.directory().slots).record(&record)?;
+        self.written.bytes += root.directory().slots.lock().record(&record)?;
         Ok(())
     }
 

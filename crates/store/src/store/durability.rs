@@ -9,7 +9,7 @@ use crate::open::{generations, open_generation};
 use crate::retired::Retired;
 use crate::tenants::{self, Rows};
 use crate::{
-    Checkpoint, InstallEnd, Installer, PageNumber, PinKind, Position, Progress, StoreError, lock,
+    Checkpoint, InstallEnd, Installer, PageNumber, PinKind, Position, Progress, StoreError,
     quarantine,
 };
 use sqlrep_env::{Executor, InlineExecutor};
@@ -133,11 +133,11 @@ impl Store {
         // From this point `db/current` may refer to the new generation, even if the switch reports
         // an error. Keep its files; the next open removes whichever generation isn't live.
         installer.keep_on_disk();
-        if let Err(error) = lock(&shared.current).switch(number) {
+        if let Err(error) = shared.current.lock().switch(number) {
             std::mem::forget((rows, checkpoint));
             return Err(error);
         }
-        lock(&shared.retired).push(Retired::of(&self.live()));
+        shared.retired.lock().push(Retired::of(&self.live()));
         let index = generation.state().durable.position.map_or(0, |at| at.index);
         let mut tenants = shared.tenants.state();
         match rows {
@@ -201,14 +201,17 @@ impl Store {
     ///
     /// Fails on a disk error. The rest of that database then remains until the next open.
     pub fn reclaim_step(&self) -> Result<bool, StoreError> {
-        let unread = lock(&self.shared.retired)
+        let unread = self
+            .shared
+            .retired
+            .lock()
             .extract_if(.., |one| one.has_no_readers())
             .next();
         let Some(unread) = unread else {
             return self.shared.tenants.files.reclaim_step();
         };
         let left = unread.shrink(&*self.shared.options.disk)?;
-        lock(&self.shared.retired).extend(left);
+        self.shared.retired.lock().extend(left);
         Ok(true)
     }
 

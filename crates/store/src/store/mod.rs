@@ -17,11 +17,11 @@ use crate::{
     ScratchFile, StoreError, Version,
 };
 use sqlrep_disk::Disk;
-use sqlrep_env::DatabaseId;
+use sqlrep_env::{DatabaseId, Lock};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// While a transaction is being published, memory is reclaimed each time it has added 1/16 of
 /// `version_bytes_max`. Reclaiming scans all pages, so doing it per page would be too slow.
@@ -152,10 +152,10 @@ struct Shared {
     page_size: PageSize,
     memory: Arc<Memory>,
     tenants: Arc<Tenants>,
-    current: Mutex<Current>,
+    current: Lock<Current>,
     /// The number of the default database's live generation.
     generation: AtomicU64,
-    retired: Mutex<Vec<Retired>>,
+    retired: Lock<Vec<Retired>>,
     /// Counter for the names of scratch files.
     scratch_files: AtomicU64,
     open_scratch_files: OpenFiles,
@@ -175,9 +175,9 @@ impl Store {
             memory: generation.memory.clone(),
             tenants: Tenants::open(&options.disk, &generation)?,
             options,
-            current: Mutex::new(current),
+            current: Lock::new(current),
             generation: AtomicU64::new(generation.number),
-            retired: Mutex::default(),
+            retired: Lock::default(),
             scratch_files: AtomicU64::new(0),
             open_scratch_files: OpenFiles::default(),
         });

@@ -3,7 +3,7 @@
 use super::Store;
 use crate::install::unexpected;
 use crate::tenants::{self, State, TenantLimits, TenantObserver, TenantPins, TenantState};
-use crate::{Finish, InstallEnd, Installer, PageCount, Pin, PinKind, StoreError, lock};
+use crate::{Finish, InstallEnd, Installer, PageCount, Pin, PinKind, StoreError};
 use sqlrep_env::{DatabaseId, Executor};
 use std::sync::{Arc, RwLock, Weak};
 
@@ -67,7 +67,7 @@ impl Store {
     /// Replaces the size limits of all tenants.
     #[doc(hidden)]
     pub fn limit_tenants(&self, limits: TenantLimits) {
-        *lock(&self.shared.tenants.limits) = Some(limits);
+        *self.shared.tenants.limits.lock() = Some(limits);
     }
 
     /// Returns this database's size limit in bytes if a change from `before` to `after` pages
@@ -76,7 +76,7 @@ impl Store {
     #[must_use]
     pub fn exceeded_limit(&self, before: PageCount, after: PageCount) -> Option<u64> {
         let id = self.tenant_id().filter(|_| after.0 > before.0)?;
-        let bytes_max = lock(&self.shared.tenants.limits).as_ref()?(id);
+        let bytes_max = self.shared.tenants.limits.lock().as_ref()?(id);
         let bytes = u64::from(after.0) * u64::from(self.page_size().bytes());
         (bytes_max > 0 && bytes > bytes_max).then_some(bytes_max)
     }

@@ -4,10 +4,10 @@
 //! Invariant: a file keeps its descriptor from a change until the next sync. The kernel may not
 //! report a failed write to a descriptor that is opened later.
 
-use crate::lock;
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
+use sqlrep_env::Lock;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 /// Number of descriptors that stay open for reading. It is half of what the usual limit of 1,024
 /// reserves for files.
@@ -16,12 +16,12 @@ const OPEN_MAX: usize = 128;
 /// The most recently opened descriptors, oldest first.
 pub(super) struct Descriptors {
     pub(super) disk: Arc<dyn Disk>,
-    recent: Mutex<VecDeque<Arc<dyn File>>>,
+    recent: Lock<VecDeque<Arc<dyn File>>>,
 }
 
 impl Descriptors {
     pub(super) fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
-        let recent = Mutex::default();
+        let recent = Lock::default();
         Arc::new(Self { disk, recent })
     }
 
@@ -30,8 +30,8 @@ impl Descriptors {
         Arc::new(CachedFile {
             descriptors: self.clone(),
             path,
-            open: Mutex::default(),
-            unsynced: Mutex::default(),
+            open: Lock::default(),
+            unsynced: Lock::default(),
         })
     }
 }
@@ -39,19 +39,19 @@ impl Descriptors {
 struct CachedFile {
     descriptors: Arc<Descriptors>,
     path: String,
-    open: Mutex<Option<Weak<dyn File>>>,
-    unsynced: Mutex<Option<Arc<dyn File>>>,
+    open: Lock<Option<Weak<dyn File>>>,
+    unsynced: Lock<Option<Arc<dyn File>>>,
 }
 
 impl CachedFile {
     fn descriptor(&self) -> Result<Arc<dyn File>, DiskError> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if let Some(file) = open.as_ref().and_then(Weak::upgrade) {
             return Ok(file);
         }
         let file = self.descriptors.disk.open(&self.path, OpenMode::Existing)?;
         *open = Some(Arc::downgrade(&file));
-        let mut recent = lock(&self.descriptors.recent);
+        let mut recent = self.descriptors.recent.lock();
         if recent.len() == self.descriptors.disk.idle_files_max().unwrap_or(OPEN_MAX) {
             recent.pop_front();
         }
@@ -63,7 +63,7 @@ impl CachedFile {
         &self,
         change: impl FnOnce(&dyn File) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
-        let mut unsynced = lock(&self.unsynced);
+        let mut unsynced = self.unsynced.lock();
         change(&**unsynced.insert(self.descriptor()?))
     }
 }
@@ -71,8 +71,11 @@ impl CachedFile {
 impl Drop for CachedFile {
     /// Closes the descriptor, which would keep the space of a deleted file in use.
     fn drop(&mut self) {
-        if let Some(own) = lock(&self.open).as_ref().and_then(Weak::upgrade) {
-            lock(&self.descriptors.recent).retain(|file| !Arc::ptr_eq(file, &own));
+        if let Some(own) = self.open.lock().as_ref().and_then(Weak::upgrade) {
+            self.descriptors
+                .recent
+                .lock()
+                .retain(|file| !Arc::ptr_eq(file, &own));
         }
     }
 }
@@ -95,7 +98,7 @@ impl File for CachedFile {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let mut unsynced = lock(&self.unsynced);
+        let mut unsynced = self.unsynced.lock();
         unsynced.take().map_or(Ok(()), |file| file.sync())
     }
 
@@ -119,16 +122,16 @@ mod tests {
         };
         let files: Vec<_> = (0..3 * OPEN_MAX).map(create).collect();
         files[0].write_at(0, b"new").unwrap();
-        let changed = Arc::downgrade(&lock(&descriptors.recent)[0]);
+        let changed = Arc::downgrade(&descriptors.recent.lock()[0]);
         for file in &files {
             assert_eq!(file.size().unwrap(), 3);
         }
-        assert_eq!(lock(&descriptors.recent).len(), OPEN_MAX);
+        assert_eq!(descriptors.recent.lock().len(), OPEN_MAX);
         assert_eq!(changed.strong_count(), 1);
         files[0].sync().unwrap();
         assert_eq!(changed.strong_count(), 0);
         assert_eq!(disk.crash(Loss::Everything).read_file("0").unwrap(), b"new");
         drop(files);
-        assert!(lock(&descriptors.recent).is_empty());
+        assert!(descriptors.recent.lock().is_empty());
     }
 }

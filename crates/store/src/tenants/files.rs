@@ -8,11 +8,11 @@ use super::descriptors::Descriptors;
 use crate::generation::{Files, Generation, Home};
 use crate::memory::Memory;
 use crate::open::check_sums;
-use crate::{PageSize, StoreError, lock, retired};
+use crate::{PageSize, StoreError, retired};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
-use sqlrep_env::DatabaseId;
+use sqlrep_env::{DatabaseId, Lock};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 pub(crate) const DIRECTORY: &str = "db/tenants";
 
@@ -66,7 +66,7 @@ pub(crate) struct FileSpace {
     page_size: PageSize,
     next_generation: AtomicU64,
     /// The files that nothing refers to any more.
-    unused: Mutex<Vec<FileName>>,
+    unused: Lock<Vec<FileName>>,
 }
 
 impl FileSpace {
@@ -76,7 +76,7 @@ impl FileSpace {
             memory: root.memory.clone(),
             page_size: root.page_size,
             next_generation: AtomicU64::new(next_generation),
-            unused: Mutex::default(),
+            unused: Lock::default(),
         })
     }
 
@@ -99,7 +99,7 @@ impl FileSpace {
             name,
             space: self.clone(),
             may_exist: AtomicBool::new(state.position.is_some()),
-            stored: Mutex::new((state, Weak::new())),
+            stored: Lock::new((state, Weak::new())),
         })
     }
 
@@ -107,7 +107,7 @@ impl FileSpace {
     /// crash leaves files that the next start removes.
     pub(crate) fn reclaim_step(&self) -> Result<bool, StoreError> {
         for count in 0..DELETIONS_PER_STEP {
-            let Some(name) = lock(&self.unused).pop() else {
+            let Some(name) = self.unused.lock().pop() else {
                 return Ok(count > 0);
             };
             let is_large = match self.disk().open(&name.path("db"), OpenMode::Existing) {
@@ -115,7 +115,7 @@ impl FileSpace {
                 file => retired::shrink(&*file?)?,
             };
             if is_large {
-                lock(&self.unused).push(name);
+                self.unused.lock().push(name);
                 break;
             }
             self.disk().remove(&name.path("db"))?;
@@ -131,7 +131,7 @@ pub(crate) struct TenantFiles {
     space: Arc<FileSpace>,
     /// The state that the files contain, and the generation if it is open. A second generation on
     /// the same files would miss the checkpoints of the first.
-    stored: Mutex<(TenantState, Weak<Generation>)>,
+    stored: Lock<(TenantState, Weak<Generation>)>,
     may_exist: AtomicBool,
 }
 
@@ -144,16 +144,16 @@ impl TenantFiles {
     }
 
     pub(crate) fn set_stored(&self, state: TenantState) {
-        lock(&self.stored).0 = state;
+        self.stored.lock().0 = state;
     }
 
     pub(super) fn if_open(&self) -> Option<Arc<Generation>> {
-        lock(&self.stored).1.upgrade()
+        self.stored.lock().1.upgrade()
     }
 
     /// Returns the generation, and reads its page hashes unless it is open already.
     pub(crate) fn open(self: &Arc<Self>) -> Result<Arc<Generation>, StoreError> {
-        let (mut stored, space) = (lock(&self.stored), &self.space);
+        let (mut stored, space) = (self.stored.lock(), &self.space);
         if let Some(generation) = stored.1.upgrade() {
             return Ok(generation);
         }
@@ -192,7 +192,7 @@ impl Drop for TenantFiles {
     fn drop(&mut self) {
         // The files of a tenant that was only read were never created.
         if *self.may_exist.get_mut() {
-            lock(&self.space.unused).push(self.name);
+            self.space.unused.lock().push(self.name);
         }
     }
 }

@@ -35,17 +35,16 @@ use crate::generation::Generation;
 use crate::history::STATES_MAX;
 use crate::position::Record;
 use crate::{
-    Checksum, EntryEnd, Finish, Metadata, PageCount, PageSize, PinKind, Position, Store,
-    StoreError, lock,
+    Checksum, EntryEnd, Finish, Metadata, PageCount, PageSize, PinKind, Position, Store, StoreError,
 };
 use bytes::Bytes;
 use files::FileName;
 use pins::Pinned;
 use rpds::RedBlackTreeMapSync;
 use sqlrep_disk::Disk;
-use sqlrep_env::DatabaseId;
+use sqlrep_env::{DatabaseId, Lock};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An applied state of a tenant.
@@ -159,9 +158,9 @@ pub(crate) struct State {
 
 pub(crate) struct Tenants {
     pub(crate) files: Arc<FileSpace>,
-    state: Mutex<State>,
+    state: Lock<State>,
     pub(crate) observer: OnceLock<Arc<dyn TenantObserver>>,
-    pub(crate) limits: Mutex<Option<TenantLimits>>,
+    pub(crate) limits: Lock<Option<TenantLimits>>,
 }
 
 impl Tenants {
@@ -182,12 +181,12 @@ impl Tenants {
             let files = files.existing(name, state.clone());
             (name.id, Row { files, state })
         };
-        let state = Mutex::new(State::at(listed.into_iter().map(row).collect()));
+        let state = Lock::new(State::at(listed.into_iter().map(row).collect()));
         Ok(Arc::new(Self {
             files,
             state,
             observer: OnceLock::new(),
-            limits: Mutex::default(),
+            limits: Lock::default(),
         }))
     }
 
@@ -196,7 +195,7 @@ impl Tenants {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Records that a checkpoint has made `rows` durable, and has written these states.
@@ -399,7 +398,7 @@ impl State {
         let pinned = Arc::new(Pinned {
             rows: self.anchored.clone(),
             kind,
-            held: Mutex::default(),
+            held: Lock::default(),
         });
         self.pins.retain(|pinned| pinned.strong_count() > 0);
         self.pins.push(Arc::downgrade(&pinned));

@@ -1,11 +1,11 @@
 //! A pin on all tenants at one anchor, which opens a tenant only to read it or before it changes.
 
 use super::{Rows, TenantState, Tenants};
-use crate::{Pin, PinKind, StoreError, lock};
-use sqlrep_env::DatabaseId;
+use crate::{Pin, PinKind, StoreError};
+use sqlrep_env::{DatabaseId, Lock};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The state of every tenant at one anchor.
 #[doc(hidden)]
@@ -19,7 +19,7 @@ pub(super) struct Pinned {
     pub(super) rows: Rows,
     pub(super) kind: PinKind,
     /// The pins of the tenants whose anchors have moved on.
-    pub(super) held: Mutex<BTreeMap<DatabaseId, Arc<Pin>>>,
+    pub(super) held: Lock<BTreeMap<DatabaseId, Arc<Pin>>>,
 }
 
 impl Pinned {
@@ -32,7 +32,7 @@ impl Pinned {
                     state.anchor.clone()
                 }))
             };
-            lock(&self.held).entry(id).or_insert_with(pin);
+            self.held.lock().entry(id).or_insert_with(pin);
         }
     }
 }
@@ -64,7 +64,7 @@ impl TenantPins {
         let generation = rows[&id].files.open()?;
         // No anchor moves under this lock.
         let _state = self.tenants.state();
-        let held = lock(held).get(&id).cloned();
+        let held = held.lock().get(&id).cloned();
         let anchor = || Arc::new(Pin::new(generation, *kind, |state| state.anchor.clone()));
         let pin = held.unwrap_or_else(anchor);
         assert_eq!(TenantState::of(pin.end()), rows[&id].state);

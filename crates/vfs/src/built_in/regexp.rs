@@ -18,9 +18,10 @@ use regex_syntax::hir::Hir;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result};
+use sqlrep_env::Lock;
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 /// The function that SQLite calls for `text REGEXP pattern`, with the pattern first.
 pub(super) const NAME: &str = "regexp";
@@ -80,7 +81,7 @@ pub(super) enum Version {
 }
 
 /// Compiled patterns, with the most recently used pattern first.
-struct Cache(Mutex<VecDeque<Arc<Pattern>>>);
+struct Cache(Lock<VecDeque<Arc<Pattern>>>);
 
 struct Pattern {
     source: String,
@@ -144,16 +145,11 @@ fn text<'c>(context: &'c Context<'_>, index: usize) -> Result<Option<Cow<'c, [u8
 
 impl Cache {
     const fn new() -> Self {
-        Self(Mutex::new(VecDeque::new()))
-    }
-
-    fn patterns(&self) -> MutexGuard<'_, VecDeque<Arc<Pattern>>> {
-        // Poisoning is harmless: the queue is valid after every call.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Self(Lock::new(VecDeque::new()))
     }
 
     fn find(&self, source: &str, version: Version) -> Option<Arc<Pattern>> {
-        let mut patterns = self.patterns();
+        let mut patterns = self.0.lock();
         let is_wanted = |one: &Arc<Pattern>| one.version == version && one.source == source;
         let index = patterns.iter().position(is_wanted)?;
         let found = patterns.remove(index)?;
@@ -171,7 +167,7 @@ impl Cache {
             return Ok(found);
         }
         let pattern = Arc::new(Pattern::compile(&source, version)?);
-        let mut patterns = self.patterns();
+        let mut patterns = self.0.lock();
         patterns.push_front(pattern.clone());
         let mut bytes = 0;
         patterns.retain(|one| {

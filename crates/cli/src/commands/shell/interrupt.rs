@@ -8,9 +8,10 @@ use crate::commands::activity::call;
 use crate::exit::INTERRUPTED;
 use crate::output::json::text_at;
 use crate::output::terminal;
+use sqlrep_env::Lock;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -23,7 +24,7 @@ const RETRY: (Duration, u32) = (Duration::from_millis(100), 10);
 pub(super) struct Interrupts {
     /// Number of statements and commands in progress, which `.read` nests. It is locked during a
     /// cancellation, which therefore can't reach the next statement.
-    running: Mutex<usize>,
+    running: Lock<usize>,
     is_requested: AtomicBool,
 }
 
@@ -38,7 +39,7 @@ impl Drop for Running {
 
 impl Interrupts {
     fn running(&self) -> MutexGuard<'_, usize> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     /// Returns `None` if the user has pressed Ctrl-C, after which nothing more may start.

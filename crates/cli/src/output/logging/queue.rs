@@ -3,10 +3,11 @@
 //! A full queue drops its oldest lines. The last lines before an exit, which give the reason for
 //! that exit, are therefore never the ones that are dropped.
 
+use sqlrep_env::Lock;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum size of the waiting lines. A single line may be longer.
@@ -25,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(super) struct Queue {
-    backlog: Mutex<Backlog>,
+    backlog: Lock<Backlog>,
     has_lines: Condvar,
     /// The number of the newest line. It changes only while the backlog is locked.
     newest: AtomicU64,
@@ -69,16 +70,12 @@ impl Backlog {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn push(&self, text: &[u8]) {
         if text.is_empty() {
             return;
         }
         let text = text.to_vec();
-        let mut backlog = self.lock();
+        let mut backlog = self.backlog.lock();
         let number = self.newest.fetch_add(1, Ordering::Relaxed) + 1;
         backlog.bytes += text.len();
         backlog.lines.push_back(Line { number, text });
@@ -90,7 +87,7 @@ impl Queue {
     /// Waits for a line, and writes it. If lines were dropped before it, `report` formats a line
     /// with their number.
     pub(super) fn write_next(&self, output: &mut impl Write, report: impl Fn(u64) -> String) {
-        let mut backlog = self.lock();
+        let mut backlog = self.backlog.lock();
         if self.is_hurried.load(Ordering::Relaxed) {
             backlog.shrink_to(LAST_BYTES);
         }
@@ -104,11 +101,11 @@ impl Queue {
         let dropped = std::mem::take(&mut backlog.dropped);
         drop(backlog);
         if dropped > 0 && output.write_all(report(dropped).as_bytes()).is_err() {
-            self.lock().dropped += dropped;
+            self.backlog.lock().dropped += dropped;
         }
         let written = output.write_all(&line.text);
         if written.and_then(|()| output.flush()).is_err() {
-            self.lock().count_dropped();
+            self.backlog.lock().count_dropped();
         }
         self.finished.store(line.number, Ordering::Relaxed);
     }

@@ -17,9 +17,10 @@ use crate::flags::singleton::Forward;
 use route::Client;
 use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Socket, Type};
+use sqlrep_env::Lock;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -58,7 +59,7 @@ struct Shared {
     open: watch::Sender<()>,
     /// Has a receiver for each connection that hasn't reached an instance.
     waiting: watch::Sender<()>,
-    warned_at: Mutex<Option<Instant>>,
+    warned_at: Lock<Option<Instant>>,
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -104,7 +105,7 @@ impl Forwarder {
             view,
             open: watch::Sender::default(),
             waiting: watch::Sender::default(),
-            warned_at: Mutex::default(),
+            warned_at: Lock::default(),
         });
         let accepting = tokio::spawn(shared.clone().accept(listener, slots));
         Self { shared, accepting }
@@ -131,10 +132,7 @@ impl Forwarder {
 impl Shared {
     /// Logs a problem that can affect thousands of connections at once.
     fn warn(&self, problem: &str) {
-        let mut last = self
-            .warned_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.warned_at.lock();
         if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
             *last = Some(Instant::now());
             tracing::warn!("{problem}");

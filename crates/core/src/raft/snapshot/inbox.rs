@@ -10,7 +10,8 @@
 use crate::raft::wire::SnapshotName;
 use crate::worker::Worker;
 use crate::{AppliedState, Vote};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use sqlrep_env::Lock;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -50,7 +51,7 @@ pub(crate) struct Inbox<S> {
     semaphore: Arc<Semaphore>,
     /// The sequence number of the newest lease.
     newest: watch::Sender<u64>,
-    state: Mutex<State<S>>,
+    state: Lock<State<S>>,
 }
 
 impl<S> Default for Inbox<S> {
@@ -58,7 +59,7 @@ impl<S> Default for Inbox<S> {
         Self {
             semaphore: Arc::new(Semaphore::new(1)),
             newest: watch::channel(0).0,
-            state: Mutex::new(State {
+            state: Lock::new(State {
                 staged: None,
                 installed: None,
                 leases: 0,
@@ -70,8 +71,7 @@ impl<S> Default for Inbox<S> {
 
 impl<S> Inbox<S> {
     fn state(&self) -> MutexGuard<'_, State<S>> {
-        // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns whether a transfer is in progress.

@@ -23,9 +23,10 @@ use crate::state::keys::Forecast;
 use crate::state::{Catalog, Key};
 use crate::{DatabaseId, Entry, EntryId, LogIndex, MachineError};
 use bytes::Bytes;
+use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use tokio::sync::watch;
 pub(super) use window::Job;
 use window::Window;
@@ -79,7 +80,7 @@ impl<M> State<M> {
 }
 
 pub(crate) struct Lookahead<M> {
-    state: Mutex<State<M>>,
+    state: Lock<State<M>>,
     /// The newest entry that Raft has committed on this node.
     pub(crate) committed: watch::Sender<Option<LogIndex>>,
     /// Notified when the window has grown, or an entry has ended.
@@ -99,7 +100,7 @@ impl<M> Default for Lookahead<M> {
             missed_cuts: 0,
         };
         Self {
-            state: Mutex::new(state),
+            state: Lock::new(state),
             committed: watch::Sender::new(None),
             progress: watch::Sender::new(()),
         }
@@ -109,7 +110,7 @@ impl<M> Default for Lookahead<M> {
 impl<M> Lookahead<M> {
     /// The watched values of the local state may be borrowed under this lock, but not vice versa.
     fn state(&self) -> MutexGuard<'_, State<M>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the newest committed entry that may have been executed early.

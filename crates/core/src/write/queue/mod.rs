@@ -21,9 +21,10 @@ use crate::deadline::after;
 use crate::state::{Client, QueueResponse};
 use crate::{Settings, Term, WriteError};
 use exclusive::Holder;
+use sqlrep_env::Lock;
 use standing::Standing;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -96,7 +97,7 @@ pub(crate) enum PauseKind {
 
 /// The write queue. `G` is the value that grants exclusive use of the writer.
 pub(crate) struct Queue<Q, R, G> {
-    state: Mutex<State<Q, R, G>>,
+    state: Lock<State<Q, R, G>>,
     /// Notified when an item is added, and when a pause begins or ends.
     filled: Notify,
     /// Number of batches that have been taken out but are neither in flight nor completed.
@@ -133,7 +134,7 @@ impl<Q, R, G> Queue<Q, R, G> {
             aborting_pauses: 0,
         };
         Self {
-            state: Mutex::new(state),
+            state: Lock::new(state),
             filled: Notify::new(),
             out: watch::channel(0).0,
             requests_max: settings.queue_requests_max,
@@ -143,8 +144,7 @@ impl<Q, R, G> Queue<Q, R, G> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<Q, R, G>> {
-        // Ignore poisoning: nothing can panic between the updates of the map and the byte count.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Queues a request of about `bytes` bytes.

@@ -1,13 +1,13 @@
 //! What the upload loops of the default database and of the named ones share.
 
 use crate::backup::status::Progress;
-use std::sync::{Mutex, PoisonError};
+use sqlrep_env::Lock;
 use tokio::sync::{Notify, SetOnce};
 
 #[derive(Default)]
 pub(in crate::backup) struct NamedUploads {
     pub(super) started: SetOnce<()>,
-    progress: Mutex<Progress>,
+    progress: Lock<Progress>,
     changed: Notify,
 }
 
@@ -19,8 +19,7 @@ impl NamedUploads {
     }
 
     pub(in crate::backup) fn progress(&self) -> Progress {
-        let progress = self.progress.lock();
-        progress.unwrap_or_else(PoisonError::into_inner).clone()
+        self.progress.lock().clone()
     }
 
     /// Waits until the progress has changed.
@@ -29,7 +28,7 @@ impl NamedUploads {
     }
 
     pub(super) fn report(&self, new: Progress) {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress.lock();
         if *progress != new {
             *progress = new;
             self.changed.notify_one();

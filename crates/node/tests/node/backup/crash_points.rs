@@ -9,12 +9,13 @@ use bytes::Bytes;
 use sqlrep_backup::{
     BackupError, Content, Destination, FileId, Level, Levels, Store, StoredFile, list_files,
 };
+use sqlrep_env::Lock;
 use sqlrep_node::{ContinuousBackup, Mode, Node};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -71,17 +72,17 @@ enum Point {
 /// The step at which the next node crashes. The node that reaches this step notifies the test and
 /// then blocks forever.
 struct Trap {
-    step: Mutex<Option<(Call, Point)>>,
+    step: Lock<Option<(Call, Point)>>,
     caught: mpsc::UnboundedSender<usize>,
 }
 
 impl Trap {
     fn set(&self, step: (Call, Point)) {
-        *self.step.lock().unwrap_or_else(PoisonError::into_inner) = Some(step);
+        *self.step.lock() = Some(step);
     }
 
     fn triggers(&self, step: (Call, Point)) -> bool {
-        let mut next = self.step.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.step.lock();
         next.take_if(|next| *next == step).is_some()
     }
 }
@@ -179,7 +180,7 @@ async fn run_scenario(mode: Mode) {
     let store = destination.open().unwrap();
     let (caught, mut caught_starts) = mpsc::unbounded_channel();
     let trap = Arc::new(Trap {
-        step: Mutex::new(None),
+        step: Lock::new(None),
         caught,
     });
     let backup = {
