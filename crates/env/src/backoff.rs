@@ -23,6 +23,12 @@ impl Backoff {
         std::mem::replace(&mut self.next, following)
     }
 
+    /// Returns the delay that [`advance`](Self::advance) will return.
+    #[must_use]
+    pub const fn peek(&self) -> Duration {
+        self.next
+    }
+
     /// Returns whether the delays have stopped growing.
     #[must_use]
     pub fn is_at_max(&self) -> bool {

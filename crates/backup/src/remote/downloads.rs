@@ -12,6 +12,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use sqlrep_env::Backoff;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep};
 const RETRY_TIME: Duration = Duration::from_secs(30);
 
 /// The first and the longest delay between two attempts.
-const DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Maximum size of a response that is received as part of its attempt. It exceeds the ranges that a
 /// restore requests.
@@ -77,7 +78,8 @@ impl HttpService for Downloads {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return self.client.execute(request).await;
         }
-        let (mut first_failure, mut delay) = (None, DELAYS.0);
+        let mut first_failure = None;
+        let mut backoff = BACKOFF;
         loop {
             let error = match self.attempt(&request).await {
                 Ok(response) => return Ok(response),
@@ -92,8 +94,7 @@ impl HttpService for Downloads {
                 // The client doesn't retry this kind.
                 return Err(HttpError::new(HttpErrorKind::Unknown, error));
             }
-            sleep(delay).await;
-            delay = (delay * 2).min(DELAYS.1);
+            sleep(backoff.advance()).await;
         }
     }
 }

@@ -44,7 +44,7 @@ use files::Version;
 pub use options::ReplicateOptions;
 use ownership::Admission;
 use replicator::{Interrupt, Replicator};
-use retry::{Backoff, RETRY_DELAY_MIN, is_unusable_database};
+use retry::{RETRY_DELAY_MIN, Retries, is_unusable_database};
 use run::{Run, wait_for_shutdown};
 use sqlrep_env::{Env, Lock, Retry};
 use std::path::Path;
@@ -170,7 +170,7 @@ impl Run {
         let (process, random) = (std::process::id(), self.env.entropy.next());
         let path = self.path.display();
         let owner = format!("process {process} for {path} ({random:016x})");
-        let mut backoff = Backoff::new(self);
+        let mut backoff = Retries::new(self);
         loop {
             if !self.settings.once && !wait_for_database(&self.path, self.stop.clone()).await {
                 return Ok(None);
@@ -212,7 +212,7 @@ impl Run {
             Ok(writer) => writer,
             Err(error) => {
                 drop(capture);
-                Backoff::new(self).wait(error).await?;
+                Retries::new(self).wait(error).await?;
                 let Some(resumed) = self.resume().await? else {
                     return Ok(());
                 };
@@ -220,7 +220,7 @@ impl Run {
                 resumed.writer
             }
         };
-        let (mut reopens_left, mut backoff) = (REOPENS_MAX, Backoff::new(self));
+        let (mut reopens_left, mut backoff) = (REOPENS_MAX, Retries::new(self));
         loop {
             let opened = self.env.clock.now();
             let replicator = Replicator::new(self, &mut capture, writer, tenure);
@@ -250,7 +250,7 @@ impl Run {
             }
             if let Some(error) = failure {
                 if self.env.clock.now().since(opened) >= STABLE_AFTER {
-                    backoff = Backoff::new(self);
+                    backoff = Retries::new(self);
                 }
                 backoff.wait_after_any(error).await?;
             }
@@ -282,7 +282,7 @@ impl Run {
     /// reachable, so that its WAL can restart. Returns `None` if shutdown is requested before a
     /// database exists.
     async fn resume(&self) -> Result<Option<Resumed>, BackupError> {
-        let mut backoff = Backoff::new(self);
+        let mut backoff = Retries::new(self);
         let (tenure, writer) = loop {
             let tenure = (self.tenure)();
             match Writer::resume(self.store.clone()).await {
@@ -300,7 +300,7 @@ impl Run {
     /// Opens the database that is currently at the path. Returns `None` if shutdown is requested
     /// before a database exists.
     async fn reopen(&self) -> Result<Option<Capture>, BackupError> {
-        let mut backoff = Backoff::new(self);
+        let mut backoff = Retries::new(self);
         loop {
             if !self.settings.once && !wait_for_database(&self.path, self.stop.clone()).await {
                 return Ok(None);

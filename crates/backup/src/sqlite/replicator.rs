@@ -7,7 +7,7 @@ use super::audit::Auditor;
 use super::capture::{self, Capture, origin, source_error};
 use super::checksum::{Verified, set_writer};
 use super::pages::{Changes, FirstPage};
-use super::retry::Backoff;
+use super::retry::Retries;
 use super::run::{Run, wait_for_shutdown};
 use super::validation::Validator;
 use super::wal_growth::WalGrowth;
@@ -130,7 +130,7 @@ impl<'a> Replicator<'a> {
 
     async fn has_abandoned_upload_arrived(&mut self) -> Result<bool, BackupError> {
         let (run, stored) = (self.run, self.writer.newest());
-        let mut backoff = Backoff::new(run);
+        let mut backoff = Retries::new(run);
         loop {
             match run.abandoned.has_arrived(&*run.store, stored).await {
                 Ok(has_arrived) => return Ok(has_arrived),
@@ -212,7 +212,7 @@ impl<'a> Replicator<'a> {
         self.sync().await?;
         self.wait_for_audit(Duration::MAX).await?;
         self.audit(Duration::MAX).await?;
-        let mut backoff = Backoff::new(self.run);
+        let mut backoff = Retries::new(self.run);
         let damage = loop {
             match self.compactor.check(self.writer.newest()).await {
                 Ok(damage) => break damage,
@@ -240,7 +240,7 @@ impl<'a> Replicator<'a> {
     async fn catch_up_on_maintenance(&mut self) -> Result<(), Interrupt> {
         let Run { store, control, .. } = self.run;
         let (levels, now_ms) = (&self.run.settings.levels, self.now_ms());
-        let mut backoff = Backoff::new(self.run);
+        let mut backoff = Retries::new(self.run);
         while let Err(error) = self.snapshot_if_overdue(now_ms).await {
             backoff.wait(error).await?;
         }
@@ -430,7 +430,7 @@ impl<'a> Replicator<'a> {
         }
         // A WAL file doesn't shrink when it restarts, so only further growth counts.
         let log_bytes_max = self.capture.log_bytes()?.max(self.wal_bytes_max());
-        let mut backoff = Backoff::new(self.run);
+        let mut backoff = Retries::new(self.run);
         loop {
             let put = match self.confirm_sole_writer(file).await {
                 Ok(()) if is_snapshot => self.writer.put_whole(max, source(), unix_ms, from).await,

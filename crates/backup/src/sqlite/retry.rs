@@ -19,15 +19,15 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// requested.
 const FINAL_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Exponential backoff.
-pub(super) struct Backoff<'a> {
+/// Retries with growing delays, which end some time after a shutdown was requested.
+pub(super) struct Retries<'a> {
     run: &'a Run,
     pause: Duration,
     /// Remaining retry time, which counts down only while the run is ending.
     left: Duration,
 }
 
-impl<'a> Backoff<'a> {
+impl<'a> Retries<'a> {
     pub(super) fn new(run: &'a Run) -> Self {
         let timeout = run.control.tuning.shutdown_timeout;
         Self {

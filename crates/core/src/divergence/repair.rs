@@ -14,12 +14,13 @@ use crate::divergence::Integrity;
 use crate::peers::{PeerRequest, PeerResponse};
 use crate::raft::send_repair;
 use crate::{Binding, Cancellation, NodeId, Peer, Route, StateMachine};
+use sqlrep_env::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Initial and maximum delay between repair requests.
-const RETRY_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Timeout for a repair request to the leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,15 +50,14 @@ impl<M: StateMachine> Integrity<M> {
 
     /// Requests a repair from the leader whenever this node's state must be replaced.
     pub(super) async fn run_repairs(self: Arc<Self>) {
-        let (first, most) = RETRY_INTERVAL;
-        let mut pause = first;
+        let mut backoff = BACKOFF;
         let mut failing_since = None;
         let mut trust = self.state.trust.subscribe();
         loop {
             // This cannot fail, because `state` owns the sender.
             drop(trust.wait_for(|trust| trust.needs_replacement()).await);
             let stays_in_service = self.state.serves();
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(backoff.advance()).await;
             match self.request_repair().await {
                 Ok(()) => {
                     failing_since = None;
@@ -70,10 +70,10 @@ impl<M: StateMachine> Integrity<M> {
                 }
             }
             if self.needs_repair() {
-                pause = (pause * 2).min(most);
                 continue;
             }
-            (pause, failing_since) = (first, None);
+            backoff = BACKOFF;
+            failing_since = None;
             if stays_in_service {
                 tokio::time::sleep(ENGINE_INTERVAL).await;
             }

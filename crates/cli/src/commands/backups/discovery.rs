@@ -6,13 +6,11 @@
 use super::{local_error, resolve};
 use sqlrep_backup::{BackupError, ConfigEntry};
 use sqlrep_file_format::header::MAGIC;
+use sqlrep_user_file::paths::SIDE_FILES;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
-
-/// Suffixes of the files that SQLite keeps next to a database.
-const AUXILIARY_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// The result of searching a directory.
 #[derive(Default)]
@@ -77,7 +75,7 @@ pub(super) fn find_new(entry: &ConfigEntry, known: &BTreeSet<&Path>) -> Found {
 
 fn is_auxiliary(path: &Path) -> bool {
     let name = path.to_string_lossy();
-    AUXILIARY_SUFFIXES.iter().any(|end| name.ends_with(end))
+    SIDE_FILES.iter().any(|end| name.ends_with(end))
 }
 
 /// Returns whether an error means that the file was just removed, or has no header yet.

@@ -6,6 +6,7 @@ use super::followed::Followed;
 use super::integrity::check;
 use super::local_error;
 use sqlrep_backup::{BackupError, Follower, Header, Pages, Restored};
+use sqlrep_env::Backoff;
 use sqlrep_mirror::{Mirror, MirrorError, Source, SourceError};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -39,18 +40,16 @@ pub(super) async fn run(
         .follow_interval
         .map_or(INTERVAL, |period| period.0);
     output.update(followed.follower(interval).await?).await?;
-    let mut delay = interval;
+    let delays = Backoff::new(interval, RETRY_DELAY_MAX.max(interval));
+    let mut backoff = delays;
     loop {
-        tokio::time::sleep(delay).await;
+        tokio::time::sleep(backoff.advance()).await;
         let update = async { output.update(followed.follower(interval).await?).await };
-        delay = match update.await {
-            Ok(()) => interval,
+        match update.await {
+            Ok(()) => backoff = delays,
             Err(error @ BackupError::Settings { .. }) => return Err(error),
-            Err(error) => {
-                tracing::warn!(%error, "failed to follow the backup; retrying");
-                delay.saturating_mul(2).min(RETRY_DELAY_MAX).max(interval)
-            }
-        };
+            Err(error) => tracing::warn!(%error, "failed to follow the backup; retrying"),
+        }
     }
 }
 
