@@ -36,6 +36,7 @@ mod manager;
 mod named_tracker;
 mod recent_manifest;
 mod rotation;
+mod schedule;
 mod separate;
 mod shutdown;
 mod status;
@@ -54,6 +55,7 @@ pub(crate) use separate::NOT_SHARED;
 pub(crate) use thread::BackupThread;
 pub(crate) use tracker::Tracker;
 
+use sqlrep_env::Backoff;
 use std::time::Duration;
 
 /// Minimum interval between polls for changes. Entries applied within it are processed together.
@@ -62,6 +64,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum and maximum backoff between attempts when the destination fails.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
 
 /// Maximum time that the leader holds a follower's status request while waiting for progress.
 const LONG_POLL_MAX: Duration = Duration::from_secs(30);

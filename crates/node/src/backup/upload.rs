@@ -1,6 +1,7 @@
 //! The leader's upload loop. Any error restarts the loop, which then inspects the destination
 //! again.
 
+use super::BACKOFF;
 use super::authority::{Authority, check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
 use super::configuration::ConfigurationUploads;
@@ -8,12 +9,12 @@ use super::databases::NamedUploads;
 use super::history::History;
 use super::manager::BackupManager;
 use super::rotation::Rotation;
+use super::schedule::{Check, UploadSchedule};
 use super::status::Progress;
 use super::verify::{VerificationSchedule, Verifier};
-use super::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::{BackupError, Compactor, Grant, Owner, Provenance, Txid, Writer, losses};
+use sqlrep_backup::{BackupError, Compactor, Grant, Owner, Provenance, Writer, losses};
 use sqlrep_core::{ClusterId, ReadLevel};
-use sqlrep_env::Moment;
+use sqlrep_env::Backoff;
 use sqlrep_service::{Task, TaskOutcome};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,13 +26,6 @@ const POLL_MIN: Duration = Duration::from_millis(5);
 /// Maximum time between two iterations of the loop, which also drives compaction and monitoring.
 const TICK: Duration = Duration::from_secs(5);
 
-/// Time between two checks that the newest file at the destination belongs to this history.
-const AUDIT: Duration = Duration::from_secs(20);
-
-/// Time after an upload for which that check continues, so that it sees a late upload of a former
-/// leader. An idle leader leaves it to the monitor to notice new files, which costs fewer requests.
-const AUDIT_AFTER_UPLOAD: Duration = Duration::from_secs(50);
-
 /// A new cluster reports a foreign destination only once the backoff has reached this value. Until
 /// then, a node may be about to load the backup and record that restore.
 const RESTORE_GRACE: Duration = Duration::from_millis(800);
@@ -39,25 +33,27 @@ const RESTORE_GRACE: Duration = Duration::from_millis(800);
 impl BackupManager {
     /// Keeps the backup up to date, and retries after any error.
     pub(super) async fn lead(&self) -> Infallible {
-        let (mut backoff, is_new) = (BACKOFF_MIN, self.is_empty());
+        let is_new = self.is_empty();
+        let mut backoff = BACKOFF;
         loop {
             let was_empty = self.is_empty();
             let Err(error) = Box::pin(self.acquire_and_upload(&mut backoff)).await;
             let is_loading = self.settings.get().is_loading();
-            let may_be_restoring =
-                is_new && (is_loading || backoff < RESTORE_GRACE) && !self.shared.has_owned();
+            let may_be_restoring = is_new
+                && (is_loading || backoff.peek() < RESTORE_GRACE)
+                && !self.shared.has_owned();
             if !(may_be_restoring && matches!(error, BackupError::Taken { .. })) {
                 self.shared.report_failure(&error);
             }
             self.shared.end_attempt();
-            backoff = match self.back_off(backoff, was_empty).await {
-                true => BACKOFF_MIN,
-                false => (backoff * 2).min(BACKOFF_MAX),
-            };
+            let was_loaded = self.back_off(backoff.advance(), was_empty).await;
+            if was_loaded {
+                backoff = BACKOFF;
+            }
         }
     }
 
-    async fn acquire_and_upload(&self, backoff: &mut Duration) -> Result<Infallible, BackupError> {
+    async fn acquire_and_upload(&self, backoff: &mut Backoff) -> Result<Infallible, BackupError> {
         // The ID of a recovered cluster is in its log, so it is final only once the log is applied.
         let term = confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
         let cluster = cluster_id(&self.member).await;
@@ -113,7 +109,7 @@ impl BackupManager {
         &self,
         cluster: ClusterId,
         named_uploads: &NamedUploads,
-        backoff: &mut Duration,
+        backoff: &mut Backoff,
     ) -> Result<Infallible, BackupError> {
         let clock = &self.env.clock;
         let mut applied = self.member.applied();
@@ -122,9 +118,7 @@ impl BackupManager {
         let (mut chain, authority) = self.open(cluster, &mut configuration).await?;
         let mut compactor = self.compactor(self.backup.store.clone());
         let mut rotation = Rotation::default();
-        let (mut audited, mut stored) = (clock.now(), Moment::default());
-        // The newest transactions that the monitor has listed, and that an audit has covered.
-        let (opened, mut listed, mut covered) = (audited, Txid(0), Txid(0));
+        let mut schedule = UploadSchedule::new(self.backup.interval, clock.now());
         loop {
             applied.borrow_and_update();
             let was_current = chain.index().is_some();
@@ -141,7 +135,7 @@ impl BackupManager {
                 }
                 let has_stored = chain.upload_changes(&*self.tracker, self.now_ms()).await?;
                 if has_stored {
-                    stored = clock.now();
+                    schedule.record_upload(clock.now());
                 }
                 if has_stored && !was_current {
                     self.finish_new_chain(cluster, authority.predecessor())
@@ -149,26 +143,22 @@ impl BackupManager {
                 }
                 configuration.update(self).await?;
                 self.report(&chain, named_uploads, has_stored.then(|| clock.wall().0));
-                *backoff = BACKOFF_MIN;
+                *backoff = BACKOFF;
             }
-            if clock.now().since(audited) >= AUDIT {
-                audited = clock.now();
+            if let Some(check) = schedule.take_check(clock.now(), chain.newest()) {
                 check_quorum(&self.member).await?;
-                let is_active = audited.since(stored.max(opened)) < AUDIT_AFTER_UPLOAD;
-                if is_active || listed > covered.max(chain.newest()) {
+                if check == Check::QuorumAndDestination {
                     self.audit(&chain).await?;
-                    covered = listed;
                 }
             }
             self.monitor(&mut compactor, &chain);
-            listed = listed.max(compactor.listed_newest());
+            schedule.record_listing(compactor.listed_newest());
             // Retention must not delete files of a chain that this cluster hasn't continued.
             if chain.index().is_some() {
                 self.maintain(&mut compactor, &chain, &mut verifications, &mut rotation)
                     .await;
             }
-            let interval = self.backup.interval;
-            let remaining = interval.saturating_sub(clock.now().since(stored));
+            let remaining = schedule.time_until_upload(clock.now());
             let wait = async {
                 self.idle(&mut compactor, &chain, remaining).await;
                 timeout(TICK, applied.changed()).await.ok();

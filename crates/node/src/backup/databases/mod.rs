@@ -30,12 +30,12 @@ mod uploader;
 pub(super) use check::Damaged;
 pub(super) use named_uploads::NamedUploads;
 
+use super::BACKOFF;
 use super::authority::Authority;
 use super::backups::LastNode;
 use super::chain::BackupChain;
 use super::manager::BackupManager;
 use super::status::Progress;
-use super::{BACKOFF_MAX, BACKOFF_MIN};
 use sqlrep_backup::databases::{Requirement, find_manifest};
 use sqlrep_backup::{BackupError, Owner, Txid};
 use sqlrep_core::ClusterId;
@@ -52,7 +52,7 @@ impl BackupManager {
         named_uploads: &NamedUploads,
     ) -> Infallible {
         named_uploads.started.wait().await;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let attempt = async {
                 self.wait_for_databases().await?;
@@ -64,14 +64,13 @@ impl BackupManager {
             let failing = Some(error.to_string());
             let progress = named_uploads.progress();
             if progress.index > before {
-                backoff = BACKOFF_MIN;
+                backoff = BACKOFF;
             }
             named_uploads.report(Progress {
                 failing,
                 ..progress
             });
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            sleep(backoff.advance()).await;
         }
     }
 

@@ -5,11 +5,11 @@ use super::named_uploads::NamedUploads;
 use super::rows::Rows;
 use super::upkeep::Jobs;
 use super::upload::{NamedBackup, Raft, task_failed};
+use crate::backup::BACKOFF;
 use crate::backup::authority::confirm_leadership;
 use crate::backup::manager::BackupManager;
 use crate::backup::rotation::Rotation;
 use crate::backup::status::Progress;
-use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
 use sqlrep_backup::databases::{Buffers, ManifestWriter, Upload};
 use sqlrep_backup::{BackupError, Compactor, Txid};
 use sqlrep_core::{ClusterId, DatabaseId, LogIndex, ReadLevel};
@@ -29,8 +29,6 @@ const POLL_MIN: Duration = Duration::from_millis(5);
 
 /// Maximum time between two iterations of the loop, which also drives the maintenance.
 const TICK: Duration = Duration::from_secs(5);
-
-const BACKOFF: Backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
 
 type Uploaded = (DatabaseId, Result<Option<Upload>, BackupError>);
 
@@ -55,8 +53,9 @@ pub(super) struct Uploader {
     collected: u64,
     /// Number of uploads that have failed since the last success.
     failures: usize,
-    /// The time at which failed uploads are repeated, and the delays after that.
-    retry: (Instant, Backoff),
+    /// The time at which failed uploads are repeated.
+    retry_at: Instant,
+    backoff: Backoff,
 }
 
 impl Uploader {
@@ -83,7 +82,8 @@ impl Uploader {
             uploads: JoinSet::new(),
             collected: 0,
             failures: 0,
-            retry: (Instant::now(), BACKOFF),
+            retry_at: Instant::now(),
+            backoff: BACKOFF,
         };
         // The comparison covers these changes.
         uploader.manager.named_tracker.take_changed();
@@ -239,13 +239,15 @@ impl Uploader {
 
     /// Runs the waiting uploads, but doesn't wait for those of earlier rounds.
     async fn upload_until(&mut self, deadline: Instant) -> Result<(), BackupError> {
-        let (now, mut started) = (Instant::now(), BTreeSet::new());
+        let now = Instant::now();
+        let mut started = BTreeSet::new();
         if self.backlog.failures().is_none() {
-            self.retry = (now, BACKOFF);
-        } else if now >= self.retry.0 {
+            self.retry_at = now;
+            self.backoff = BACKOFF;
+        } else if now >= self.retry_at {
             self.backlog.retry();
             self.failures = 0;
-            self.retry.0 = now + self.retry.1.advance();
+            self.retry_at = now + self.backoff.advance();
         }
         while let Some(done) = self.uploads.try_join_next() {
             self.record(done.map_err(task_failed)?);
@@ -370,7 +372,7 @@ impl Uploader {
         let next = self
             .backlog
             .failures()
-            .map_or(tick, |_| self.retry.0.min(tick));
+            .map_or(tick, |_| self.retry_at.min(tick));
         let can_start = self.can_start();
         tokio::select! {
             biased;
