@@ -14,64 +14,73 @@
 //! transaction is large, there is just one such version, which stays open until the seal. A page
 //! that many requests change therefore has a single image, the image that is sent.
 
-use crate::body::Body;
-use crate::events::{self, EventChunk};
+use crate::epoch_config::EpochConfig;
+use crate::events;
 use crate::metadata::Metadata;
 use crate::page_commit::SchemaPages;
-use crate::page_set::{encode_part, parts};
+use crate::page_set::parts;
+use crate::sealing::Sealing;
 use crate::state::{SealedSet, State};
-use crate::{NewPage, PageModeError, PageSetHeader, Part, PreviousImage, Tail};
+use crate::{PageModeError, PageSetHeader, Tail};
 use bytes::Bytes;
 use sqlrep_core::{
     Cancellation, Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError,
 };
 use sqlrep_env::{Env, Lock, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
-use sqlrep_replica::{
-    CaptureCache, Captured, ChangeCapture, LocalFailure, Replica, leader_stamp, request_seed,
-};
+use sqlrep_replica::{Captured, ChangeCapture, LocalFailure, leader_stamp, request_seed};
 use sqlrep_sql::{
-    Counters, ExecutionContext, OpenTransaction, Reply, Request, SharedOutcome, SqlFailure,
-    SqlSettings, Stop, Writer,
+    Counters, ExecutionContext, OpenTransaction, Reply, Request, SharedOutcome, SqlFailure, Stop,
+    Writer,
 };
-use sqlrep_store::{Delta, PageNumber, Version};
+use sqlrep_store::{PageNumber, Version};
 use std::sync::Arc;
 
 /// The state of a machine, shared with its current epoch.
 pub(crate) type SharedState = Arc<Lock<State>>;
 
-/// The configuration that all epochs of a machine share.
-#[derive(Clone)]
-pub(crate) struct EpochConfig {
-    /// Outlives each epoch, because filling it again can take a scan of the database.
-    pub(crate) capture_cache: CaptureCache,
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) settings: SqlSettings,
-    /// Maximum total size in bytes of the page images in one part of a page set.
-    pub(crate) part_image_bytes_max: usize,
+/// The page sets that an epoch has sealed, each of which names its predecessor.
+struct SetChain {
+    epoch: EpochId,
+    /// The ID of the newest page set, which may belong to an earlier epoch.
+    tail: Option<Tail>,
+    /// Number of page sets that this epoch has sealed.
+    length: u64,
 }
 
-/// A page set with parts that are still to be encoded. Its pages stay in the store for as long as
-/// the epoch exists.
-struct Sealing {
-    header: PageSetHeader,
-    delta: Delta,
-    /// The version that the set builds on.
-    from: Version,
-    stamp: UnixMillis,
-    counters: Counters,
-    /// The uncompressed chunk of events for each part, if the set's changes were captured.
-    events: Option<Vec<Bytes>>,
-    /// Number of parts encoded so far.
-    parts_encoded: usize,
+impl SetChain {
+    fn next_tail(&self) -> Tail {
+        Tail {
+            term: self.epoch.term,
+            node: self.epoch.node,
+            epoch: self.epoch.epoch,
+            sequence: self.length + 1,
+        }
+    }
+
+    fn advance(&mut self) {
+        self.tail = Some(self.next_tail());
+        self.length += 1;
+    }
+}
+
+/// The requests that have run since the last seal.
+#[derive(Default)]
+struct OpenSet {
+    requests: usize,
+    /// The seed for `random()` in those requests.
+    seed: u64,
+    /// Whether any of them must be included in a page set.
+    is_required: bool,
 }
 
 /// The leader's write state for one leadership in page mode.
 pub struct PageEpoch {
-    id: EpochId,
-    pub(crate) lead: EpochConfig,
+    pub(crate) config: EpochConfig,
     state: SharedState,
     pub(crate) stop: Stop,
+    pub(crate) ended: Option<EpochEnd>,
+
     /// The writer connection, opened by the first request.
     pub(crate) writer: Option<Writer>,
     /// Collects the events of the next page set while the change feed is on.
@@ -80,23 +89,16 @@ pub struct PageEpoch {
     pub(crate) transaction: Option<InteractiveTransaction>,
     /// The pages of the schema, once a page commit has needed them.
     pub(crate) schema_pages: Option<SchemaPages>,
-    /// The ID of the most recently sealed page set.
-    tail: Option<Tail>,
-    pub(crate) version: Version,
     /// The timestamp after the most recent request.
     pub(crate) last_stamp: UnixMillis,
     pub(crate) counters: Counters,
-    /// Number of page sets sealed so far.
-    sequence: u64,
-    /// Whether any request since the last seal must be included in a page set.
-    pub(crate) needs_set: bool,
-    /// Number of requests run since the last seal.
-    batched: usize,
-    /// The seed for `random()` in the requests that have run since the last seal.
-    seed: u64,
+
+    chain: SetChain,
+    /// The store's version at the end of `chain`, on which the open set builds.
+    pub(crate) version: Version,
+    open_set: OpenSet,
     /// The newest page set, until all of its parts are encoded.
     sealing: Option<Sealing>,
-    pub(crate) ended: Option<EpochEnd>,
 }
 
 /// An open interactive transaction.
@@ -131,7 +133,11 @@ pub(crate) fn next_context(env: &Env, last: &mut UnixMillis) -> ExecutionContext
 
 impl PageEpoch {
     /// Starts an epoch at the last applied entry.
-    pub(crate) fn begin(id: EpochId, lead: EpochConfig, state: SharedState) -> (Self, StopHandle) {
+    pub(crate) fn begin(
+        id: EpochId,
+        config: EpochConfig,
+        state: SharedState,
+    ) -> (Self, StopHandle) {
         let stop = Stop::default();
         let (metadata, version) = state.lock().lead();
         let Metadata {
@@ -140,20 +146,20 @@ impl PageEpoch {
             tail,
         } = metadata;
         let epoch = Self {
-            id,
-            lead,
+            config,
             state,
             stop: stop.clone(),
             writer: None,
             transaction: None,
-            tail,
+            chain: SetChain {
+                epoch: id,
+                tail,
+                length: 0,
+            },
             version,
             last_stamp,
             counters,
-            sequence: 0,
-            needs_set: false,
-            batched: 0,
-            seed: 0,
+            open_set: OpenSet::default(),
             sealing: None,
             schema_pages: None,
             capture: None,
@@ -171,27 +177,32 @@ impl PageEpoch {
         if self.ended.is_some() {
             return Some(WriteError::NotDone);
         }
-        let full = self.lead.replica.waits_for_checkpoint();
+        let full = self.config.replica.waits_for_checkpoint();
         full.then_some(WriteError::Overloaded)
+    }
+
+    /// Makes the next seal produce a page set, even if no page has changed.
+    pub(crate) fn require_set(&mut self) {
+        self.open_set.is_required = true;
     }
 
     /// Applies the current settings to the capture of changes.
     pub(crate) fn follow_change_feed(&mut self) {
         self.switch_capture();
         if let Some(capture) = &self.capture {
-            capture.set_memory_limit(Some(self.lead.replica.sql_memory().write_limit()));
+            capture.set_memory_limit(Some(self.config.replica.sql_memory().write_limit()));
         }
     }
 
     /// Starts or stops capturing changes if the setting has changed. A page set has the events of
     /// all of its transactions or of none, so nothing happens while there are unsealed changes.
     fn switch_capture(&mut self) {
-        let replica = &self.lead.replica;
+        let replica = &self.config.replica;
         let is_on = replica.is_change_feed_on();
         if is_on == self.capture.is_some() || replica.store().newest().0 != self.version {
             return;
         }
-        let cache = self.lead.capture_cache.clone();
+        let cache = self.config.capture_cache.clone();
         self.capture = is_on.then(|| Arc::new(ChangeCapture::with_cache(cache)));
         if let Some(writer) = &mut self.writer {
             writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
@@ -200,13 +211,14 @@ impl PageEpoch {
 
     /// Closes the connection unless there is memory to keep it, or it has unsealed work.
     pub(crate) fn trim(&mut self) {
-        let replica = &self.lead.replica;
+        let replica = &self.config.replica;
         if !replica.keep_writer(self.writer.as_ref())
             && self.transaction.is_none()
-            && (self.batched == 0 || !self.needs_set)
+            && (self.open_set.requests == 0 || !self.open_set.is_required)
         {
             replica.store().close_version();
-            (self.writer, self.batched) = (None, 0);
+            self.writer = None;
+            self.open_set.requests = 0;
             replica.keep_writer(None);
         }
     }
@@ -216,9 +228,10 @@ impl PageEpoch {
         Ok(match &mut self.writer {
             Some(writer) => writer,
             closed => {
-                let replica = &self.lead.replica;
+                let replica = &self.config.replica;
                 let (store, env) = (replica.store(), replica.env());
-                let mut writer = Writer::lead(store, env, &self.lead.settings, self.stop.clone())?;
+                let mut writer =
+                    Writer::lead(store, env, &self.config.settings, self.stop.clone())?;
                 writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
                 let running = replica.running_batch().clone();
                 let writer = writer.with_cancel_check(Arc::new(move || running.is_canceled()));
@@ -231,15 +244,15 @@ impl PageEpoch {
     /// call after a seal starts that set.
     pub(crate) fn batch_writer(&mut self) -> Result<&mut Writer, SqlFailure> {
         self.follow_change_feed();
-        if self.batched == 0 {
-            let memory_limit = self.lead.replica.sql_memory().write_limit();
+        if self.open_set.requests == 0 {
+            let memory_limit = self.config.replica.sql_memory().write_limit();
             let writer = self.writer()?;
             writer.set_memory_limit(memory_limit);
             writer.begin_entry();
-            self.lead.replica.store().open_version();
-            self.seed = self.lead.replica.env().entropy.next();
+            self.config.replica.store().open_version();
+            self.open_set.seed = self.config.replica.env().entropy.next();
         }
-        self.batched += 1;
+        self.open_set.requests += 1;
         self.writer()
     }
 
@@ -247,8 +260,8 @@ impl PageEpoch {
     fn execute(&mut self, request: &Request) -> Result<(Reply, bool), SqlFailure> {
         self.batch_writer()?;
         let context = ExecutionContext {
-            now: next_timestamp(self.lead.replica.env(), &mut self.last_stamp),
-            seed: request_seed(self.seed, self.batched),
+            now: next_timestamp(self.config.replica.env(), &mut self.last_stamp),
+            seed: request_seed(self.open_set.seed, self.open_set.requests),
         };
         let writer = self.writer.as_mut().expect("the writer was opened above");
         let before = self.counters;
@@ -256,7 +269,7 @@ impl PageEpoch {
         // An internal error cannot cause divergence here: only the leader runs the request, and the
         // failed request changes no pages.
         if let Some(what) = writer.take_internal_error() {
-            self.lead.replica.record_internal_error(&what);
+            self.config.replica.record_internal_error(&what);
         }
         let changed = writer.take_published().is_some() || self.counters != before;
         Ok((reply, changed))
@@ -285,7 +298,7 @@ impl PageEpoch {
         if !is_in_set {
             return Step::Answered(reply);
         }
-        self.needs_set = true;
+        self.require_set();
         let key_reply = kept_reply(&reply);
         Step::Executed { reply, key_reply }
     }
@@ -300,11 +313,11 @@ impl PageEpoch {
             return (SharedOutcome::Failed { place: 0, failure }, false);
         }
         let context = |place| {
-            self.lead.replica.running_batch().advance(first + place);
-            self.batched += 1;
+            self.config.replica.running_batch().advance(first + place);
+            self.open_set.requests += 1;
             ExecutionContext {
-                now: next_timestamp(self.lead.replica.env(), &mut self.last_stamp),
-                seed: request_seed(self.seed, self.batched),
+                now: next_timestamp(self.config.replica.env(), &mut self.last_stamp),
+                seed: request_seed(self.open_set.seed, self.open_set.requests),
             }
         };
         let writer = self.writer.as_mut().expect("the writer was opened above");
@@ -324,7 +337,7 @@ impl PageEpoch {
             (SharedOutcome::Apart(count), _) => {
                 let mut overloaded = false;
                 let step = |(index, (request, keyed)): (_, (_, &bool))| {
-                    self.lead.replica.running_batch().advance(index);
+                    self.config.replica.running_batch().advance(index);
                     let step = match overloaded {
                         true => Step::Refused(WriteError::Overloaded),
                         false => self.step(request, *keyed),
@@ -366,18 +379,13 @@ impl PageEpoch {
 
     /// Starts a page set with the changes since the last set, and returns its first part.
     fn seal_set(&mut self) -> Result<Option<Sealed>, PageModeError> {
-        let clock = self.lead.replica.env().clock.clone();
+        let clock = self.config.replica.env().clock.clone();
         let began = clock.now();
-        let store = self.lead.replica.store();
+        let store = self.config.replica.store();
         let delta = store.delta(self.version);
-        let tail = Tail {
-            term: self.id.term,
-            node: self.id.node,
-            epoch: self.id.epoch,
-            sequence: self.sequence + 1,
-        };
+        let tail = self.chain.next_tail();
         let header = PageSetHeader {
-            predecessor: self.tail,
+            predecessor: self.chain.tail,
             tail,
             page_size: store.page_size(),
             base: delta.base,
@@ -402,8 +410,8 @@ impl PageEpoch {
             // Assume that each remaining part takes as long as the first.
             took: clock.now().since(began) * parts,
         });
-        self.sequence += 1;
-        (self.tail, self.version) = (Some(tail), version);
+        self.chain.advance();
+        self.version = version;
         Ok(first)
     }
 
@@ -417,25 +425,12 @@ impl PageEpoch {
         if let Some(LocalFailure::Store(error)) = failure {
             return Err(error.into());
         }
-        let size = self.lead.replica.store().page_size();
-        let bytes_max = self.part_bytes(pages);
+        let size = self.config.replica.store().page_size();
+        let bytes_max = self.config.part_bytes(pages);
         let parts = parts(pages, size, bytes_max);
         let last_pages = parts.last().map_or(0, |(_, pages)| pages.len());
         let room = bytes_max.saturating_sub(last_pages * size.bytes() as usize);
         Ok(Some(events::split(&items, parts.len(), room, bytes_max)))
-    }
-
-    /// Returns the maximum size of the images in one part of a set with `pages`.
-    fn part_bytes(&self, pages: &[PageNumber]) -> usize {
-        // A long set keeps the pipeline full, in which every node has several copies of each part,
-        // and acknowledgements wait behind them.
-        const LONG_SET_BYTES: usize = 32 << 20;
-        const LONG_SET_PART_BYTES: usize = 2 << 20;
-        let page_bytes = self.lead.replica.store().page_size().bytes() as usize;
-        match pages.len() > LONG_SET_BYTES / page_bytes {
-            true => self.lead.part_image_bytes_max.min(LONG_SET_PART_BYTES),
-            false => self.lead.part_image_bytes_max,
-        }
     }
 
     /// Encodes the next part of the current page set. Returns `None` if there is none or the epoch
@@ -448,50 +443,11 @@ impl PageEpoch {
             self.ended = Some(EpochEnd::Interrupted);
             return Ok(None);
         }
-        let pages = &sealing.delta.pages;
-        let image_bytes_max = self.part_bytes(pages);
-        let parts = parts(pages, sealing.header.page_size, image_bytes_max);
-        let (index, events) = (sealing.parts_encoded, sealing.events.as_ref());
-        let pages = parts.get(index).map_or(&[][..], |(_, pages)| pages);
-        let narrow = |count| u32::try_from(count).expect("the number of parts fits in 32 bits");
-        let part = Part {
-            number: narrow(index + 1),
-            of: narrow(events.map_or(parts.len(), Vec::len)),
-        };
-        let changed = self.read_changes(&sealing, pages)?;
-        let pages: Vec<_> = changed.iter().map(|(page, new)| (*page, new)).collect();
-        let body = Body {
-            stamp: sealing.stamp,
-            counters: sealing.counters,
-            events: events.map(|chunks| EventChunk::compress(chunks[index].clone())),
-            part: encode_part(&sealing.header, part, &pages),
-        };
-        let parts_left = part.of - part.number;
-        sealing.parts_encoded += 1;
-        self.sealing = (parts_left > 0).then_some(sealing);
-        let body = body.encode();
-        Ok(Some(Sealed { body, parts_left }))
-    }
-
-    /// Returns the new images of `pages`, together with their images after the previous page set.
-    fn read_changes(
-        &self,
-        sealing: &Sealing,
-        pages: &[PageNumber],
-    ) -> Result<Vec<(PageNumber, NewPage)>, PageModeError> {
-        let Sealing { delta, from, .. } = sealing;
-        let store = self.lead.replica.store();
-        let mut changed = Vec::with_capacity(pages.len());
-        for &page in pages {
-            let new = store.image_at(page, delta.version)?;
-            let old = if delta.base_count.contains(page) {
-                PreviousImage::Image(store.image_at(page, *from)?)
-            } else {
-                PreviousImage::Zeros
-            };
-            changed.push((page, NewPage { old, new }));
+        let part = sealing.encode_next_part(&self.config)?;
+        if part.parts_left > 0 {
+            self.sealing = Some(sealing);
         }
-        Ok(changed)
+        Ok(Some(part))
     }
 }
 
@@ -517,8 +473,9 @@ impl Epoch for PageEpoch {
         keyed: &[bool],
         cancellations: Vec<Cancellation>,
     ) -> Vec<Step<Reply>> {
-        let (requests, now) = (Arc::new(requests), self.lead.replica.env().clock.now());
-        (self.lead.replica.running_batch()).begin(requests.clone(), cancellations, now);
+        let requests = Arc::new(requests);
+        let now = self.config.replica.env().clock.now();
+        (self.config.replica.running_batch()).begin(requests.clone(), cancellations, now);
         let mut steps = Vec::with_capacity(requests.len());
         while steps.len() < requests.len() {
             let first = steps.len();
@@ -527,7 +484,7 @@ impl Epoch for PageEpoch {
                 steps.resize_with(requests.len(), || Step::Refused(WriteError::Overloaded));
             }
         }
-        self.lead.replica.running_batch().end();
+        self.config.replica.running_batch().end();
         steps
     }
 
@@ -536,10 +493,10 @@ impl Epoch for PageEpoch {
             self.sealing.is_none(),
             "cannot seal while the previous page set has parts left"
         );
-        self.batched = 0;
-        self.lead.replica.store().close_version();
+        self.open_set.requests = 0;
+        self.config.replica.store().close_version();
         self.trim();
-        if !std::mem::take(&mut self.needs_set) {
+        if !std::mem::take(&mut self.open_set.is_required) {
             return None;
         }
         self.seal_set().unwrap_or_else(|error| {
@@ -567,7 +524,7 @@ impl Epoch for PageEpoch {
 impl Drop for PageEpoch {
     fn drop(&mut self) {
         self.writer = None;
-        self.lead.replica.keep_writer(None);
+        self.config.replica.keep_writer(None);
         self.state.lock().end_epoch();
     }
 }

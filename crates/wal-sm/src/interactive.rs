@@ -32,7 +32,7 @@ impl PageEpoch {
         transaction: &mut InteractiveTransaction,
         request: &Request,
     ) -> Result<TransactionReply, SqlFailure> {
-        let (env, last) = (self.lead.replica.env().clone(), &mut self.last_stamp);
+        let (env, last) = (self.config.replica.env().clone(), &mut self.last_stamp);
         let writer = self
             .writer
             .as_mut()
@@ -41,7 +41,7 @@ impl PageEpoch {
             .held
             .run(writer, request, || next_context(&env, last));
         if let Some(what) = writer.take_internal_error() {
-            self.lead.replica.record_internal_error(&what);
+            self.config.replica.record_internal_error(&what);
         }
         result
     }
@@ -151,7 +151,7 @@ impl Interactive for PageEpoch {
         CommitStep::Over(match self.commit_transaction(&mut transaction) {
             Ok(_) if self.stop.is_stopped() => Step::Refused(self.end_interrupted()),
             Ok(Ok(true)) => {
-                self.needs_set = true;
+                self.require_set();
                 let reply = commit_reply(self.counters);
                 let key_reply = None;
                 Step::Executed { reply, key_reply }

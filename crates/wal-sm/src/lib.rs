@@ -31,6 +31,7 @@
 mod body;
 mod deprecated;
 mod epoch;
+mod epoch_config;
 mod error;
 mod events;
 mod interactive;
@@ -38,6 +39,7 @@ mod machine;
 mod metadata;
 mod page_commit;
 mod page_set;
+mod sealing;
 mod source;
 mod state;
 mod tail;

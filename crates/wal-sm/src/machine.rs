@@ -1,6 +1,7 @@
 //! The state machine of page mode.
 
-use crate::epoch::{EpochConfig, PageEpoch, SharedState};
+use crate::epoch::{PageEpoch, SharedState};
+use crate::epoch_config::EpochConfig;
 use crate::metadata::Metadata;
 use crate::state::State;
 use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The page mode state machine of one node.
 pub struct PageMachine {
     replica: Arc<Replica>,
-    lead: Lock<EpochConfig>,
+    config: Lock<EpochConfig>,
     /// The apply state, which stays locked while a page set is being applied.
     state: SharedState,
     /// A copy of the counter in `state`, for status requests.
@@ -55,7 +56,7 @@ impl PageMachine {
     /// Fails if this release cannot decode the metadata.
     #[doc(hidden)]
     pub fn for_named(&self, replica: Arc<Replica>) -> Result<Arc<Self>, PageModeError> {
-        let own = self.lead.lock().clone();
+        let own = self.config.lock().clone();
         Self::unchecked(replica, own.settings, own.part_image_bytes_max)
     }
 
@@ -66,7 +67,7 @@ impl PageMachine {
     ) -> Result<Arc<Self>, PageModeError> {
         let metadata = Metadata::decode(&replica.mode_metadata())?;
         let state = Arc::new(Lock::new(State::begin(replica.clone(), metadata)));
-        let lead = EpochConfig {
+        let config = EpochConfig {
             capture_cache: CaptureCache::default(),
             replica: replica.clone(),
             settings,
@@ -74,7 +75,7 @@ impl PageMachine {
         };
         Ok(Arc::new(Self {
             replica,
-            lead: Lock::new(lead),
+            config: Lock::new(config),
             state,
             mismatches: AtomicU64::new(0),
         }))
@@ -82,7 +83,7 @@ impl PageMachine {
 
     /// Changes the SQL settings of all readers and of future epochs.
     pub fn set_settings(&self, settings: &SqlSettings) {
-        self.lead.lock().settings = settings.clone();
+        self.config.lock().settings = settings.clone();
         self.replica.set_settings(settings);
     }
 
@@ -122,7 +123,7 @@ impl Mode for PageMachine {
 
     fn lead(&self, epoch: EpochId) -> (PageEpoch, Box<dyn Interrupt>) {
         let (epoch, stop_handle) =
-            PageEpoch::begin(epoch, self.lead.lock().clone(), self.state.clone());
+            PageEpoch::begin(epoch, self.config.lock().clone(), self.state.clone());
         (epoch, Box::new(stop_handle))
     }
 

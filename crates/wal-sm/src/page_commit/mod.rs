@@ -86,7 +86,7 @@ impl PageEpoch {
         }
         match self.publish_pages(commit, pages) {
             Ok(()) => {
-                self.needs_set = true;
+                self.require_set();
                 let (reply, key_reply) = (Reply::default(), None);
                 Step::Executed { reply, key_reply }
             }
@@ -97,7 +97,7 @@ impl PageEpoch {
 
     fn publish_pages(&mut self, commit: &PageCommit, pages: &StagedPages) -> Result<(), Halt> {
         self.follow_change_feed();
-        let replica = self.lead.replica.clone();
+        let replica = self.config.replica.clone();
         let store = replica.store();
         let newest = store.delta(self.version);
         self.check_base(commit, &newest)?;
@@ -142,7 +142,7 @@ impl PageEpoch {
             base_checksum: theirs,
             ..
         } = *commit;
-        match self.lead.replica.store().checksum_at(index.0) {
+        match self.config.replica.store().checksum_at(index.0) {
             Some(ours) if ours != theirs => Err(invalid(format!(
                 "it ran on a database with the checksum {theirs} at log index {index}, where the \
                  leader has {ours}"
@@ -163,15 +163,19 @@ impl PageEpoch {
                 "page {last} is beyond the end of the database"
             )));
         }
-        if let Some(bytes_max) = self.lead.replica.store().exceeded_limit(before, count) {
+        if let Some(bytes_max) = self.config.replica.store().exceeded_limit(before, count) {
             let what = format!("{DATABASE_FULL} {bytes_max} bytes");
             return Err(WriteError::Unsupported { what });
         }
         // New pages count even if they weren't written, because they are replicated as zeros.
         let rewritten = pages.numbers().take_while(|page| *page <= before.0).count() as u64;
         let changed = rewritten + u64::from(count.0.saturating_sub(before.0));
-        let page_size = self.lead.replica.store().page_size();
-        staged::check_page_limit(changed, self.lead.settings.transaction_pages_max, page_size)
+        let page_size = self.config.replica.store().page_size();
+        staged::check_page_limit(
+            changed,
+            self.config.settings.transaction_pages_max,
+            page_size,
+        )
     }
 
     /// Returns whether a transaction may have changed the schema of the `newest` version.
@@ -188,7 +192,7 @@ impl PageEpoch {
         let schema = match &mut self.schema_pages {
             Some(known) if known.cookie == cookie => known,
             outdated => {
-                let store = self.lead.replica.store();
+                let store = self.config.replica.store();
                 let read = |page| {
                     let is_stored = page != store.page_size().lock_page();
                     let image = is_stored.then(|| store.image_at(page, newest.version));
@@ -206,8 +210,8 @@ impl PageEpoch {
     /// Checks that this node's SQLite can read the schema of the newest version. An application
     /// with a newer SQLite could otherwise make every statement on the cluster fail.
     fn parse_schema(&mut self) -> Result<(), Halt> {
-        let context = next_context(self.lead.replica.env(), &mut self.last_stamp);
-        let memory_limit = self.lead.replica.sql_memory().write_limit();
+        let context = next_context(self.config.replica.env(), &mut self.last_stamp);
+        let memory_limit = self.config.replica.sql_memory().write_limit();
         let request = Request::query("SELECT count(*) FROM sqlite_schema");
         let result = self.writer().and_then(|writer| {
             writer.set_memory_limit(memory_limit);
