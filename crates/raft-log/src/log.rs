@@ -294,30 +294,30 @@ impl LogStore for RaftLog {
     }
 
     fn read(&self, range: Range<LogIndex>, bytes_max: usize, done: Done<Vec<Entry>>) {
-        let found = {
-            let mut buffer = self.shared.buffer();
-            let found = buffer
-                .failed
-                .clone()
-                .map_or_else(|| buffer.find(range, bytes_max), Err);
-            match found {
-                Ok(Found::Memory(entries)) => Err((done, Ok(entries))),
-                Err(error) => Err((done, Err(error))),
-                Ok(Found::Files(entries)) => {
-                    let read = Read { entries, done };
-                    if buffer.reads.len() < READS_MAX && !buffer.closing {
-                        buffer.reads.push_back(read);
-                        Ok(None)
-                    } else {
-                        Ok(Some(read))
-                    }
-                }
-            }
+        let mut buffer = self.shared.buffer();
+        let found = match buffer.failed.clone() {
+            Some(error) => Err(error),
+            None => buffer.find(range, bytes_max),
         };
+        // Every arm releases the lock first, because `done` may call the log.
         match found {
-            Err((done, found)) => done(found),
-            Ok(None) => self.shared.wake(|wakes| &wakes.reader),
-            Ok(Some(read)) => reader::serve(&self.shared, self.identity, read),
+            Ok(Found::Files(entries)) if buffer.reads.len() < READS_MAX && !buffer.closing => {
+                buffer.reads.push_back(Read { entries, done });
+                drop(buffer);
+                self.shared.wake(|wakes| &wakes.reader);
+            }
+            Ok(Found::Files(entries)) => {
+                drop(buffer);
+                reader::serve(&self.shared, self.identity, Read { entries, done });
+            }
+            Ok(Found::Memory(entries)) => {
+                drop(buffer);
+                done(Ok(entries));
+            }
+            Err(error) => {
+                drop(buffer);
+                done(Err(error));
+            }
         }
     }
 

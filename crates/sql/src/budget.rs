@@ -50,17 +50,21 @@ impl Stop {
 /// Returns whether the request that the writer is running has been canceled.
 pub(crate) type CancelCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
+/// What the progress handler shares with its [`Budget`].
 struct ProgressState {
     cancel_check: OnceLock<CancelCheck>,
     clock: Arc<dyn Clock>,
     deadline: Lock<Option<Moment>>,
     timed_out: AtomicBool,
-    stop: Stop,
+    /// The cancellation token that the writer was opened with.
+    writer_stop: Stop,
     /// The cancellation token of the open interactive transaction, if there is one.
     transaction_stop: Lock<Option<Stop>>,
-    left: AtomicU64,
-    counting: AtomicBool,
-    stopped: AtomicBool,
+    /// Number of calls of the handler until the request has used its total steps.
+    calls_left: AtomicU64,
+    is_counting: AtomicBool,
+    /// Whether the running statement has run out of steps or of time.
+    is_exhausted: AtomicBool,
 }
 
 /// The remaining step budget of the current request.
@@ -84,11 +88,11 @@ impl Budget {
             clock,
             deadline: Lock::default(),
             timed_out: AtomicBool::default(),
-            stop,
+            writer_stop: stop,
             transaction_stop: Lock::default(),
-            left: AtomicU64::default(),
-            counting: AtomicBool::default(),
-            stopped: AtomicBool::default(),
+            calls_left: AtomicU64::default(),
+            is_counting: AtomicBool::default(),
+            is_exhausted: AtomicBool::default(),
         };
         let progress = Arc::new(progress);
         let own = progress.clone();
@@ -147,8 +151,8 @@ impl Budget {
         let calls = self.steps_max * TOTAL_STEPS_FACTOR
             / u64::from(PROGRESS_INTERVAL_STEPS.unsigned_abs())
             + 1;
-        self.progress.left.store(calls, Ordering::Relaxed);
-        self.progress.counting.store(false, Ordering::Relaxed);
+        self.progress.calls_left.store(calls, Ordering::Relaxed);
+        self.progress.is_counting.store(false, Ordering::Relaxed);
     }
 
     /// Returns the number of steps that the request has used. If a statement was interrupted, the
@@ -166,17 +170,17 @@ impl Budget {
         statement.reset_status(VmStep);
         // The progress handler isn't called for a short statement.
         let late = (self.has_deadline || self.is_canceled()) && self.progress.check_deadline();
-        self.progress.stopped.store(late, Ordering::Relaxed);
-        self.progress.counting.store(true, Ordering::Relaxed);
+        self.progress.is_exhausted.store(late, Ordering::Relaxed);
+        self.progress.is_counting.store(true, Ordering::Relaxed);
     }
 
     /// Charges the steps of a finished statement. Returns false if they exceed the remaining
     /// budget.
     pub(crate) fn end(&mut self, statement: &Statement<'_>) -> bool {
-        self.progress.counting.store(false, Ordering::Relaxed);
+        self.progress.is_counting.store(false, Ordering::Relaxed);
         let steps = u64::from(statement.get_status(VmStep).cast_unsigned());
-        let stopped = self.progress.stopped.load(Ordering::Relaxed);
-        let enough = !stopped && steps <= self.steps_left;
+        let is_exhausted = self.progress.is_exhausted.load(Ordering::Relaxed);
+        let enough = !is_exhausted && steps <= self.steps_left;
         self.steps_left = self.steps_left.saturating_sub(steps);
         enough
     }
@@ -211,21 +215,21 @@ impl ProgressState {
                 .as_ref()
                 .is_some_and(Stop::is_stopped)
         };
-        self.stop.is_stopped() || own()
+        self.writer_stop.is_stopped() || own()
     }
 
     fn should_interrupt(&self) -> bool {
         if self.is_stopped() {
             return true;
         }
-        if !self.counting.load(Ordering::Relaxed) {
+        if !self.is_counting.load(Ordering::Relaxed) {
             return false;
         }
-        let left = self.left.load(Ordering::Relaxed).saturating_sub(1);
-        self.left.store(left, Ordering::Relaxed);
+        let left = self.calls_left.load(Ordering::Relaxed).saturating_sub(1);
+        self.calls_left.store(left, Ordering::Relaxed);
         let interrupts = left == 0 || self.check_deadline();
         if interrupts {
-            self.stopped.store(true, Ordering::Relaxed);
+            self.is_exhausted.store(true, Ordering::Relaxed);
         }
         interrupts
     }
