@@ -122,3 +122,17 @@ impl BenchError {
         }
     }
 }
+
+/// Repeats `run` while the machine is too busy for a stable round. Panics if that never ends.
+#[cfg(test)]
+pub(crate) fn until_steady<T>(mut run: impl FnMut() -> Result<T, BenchError>) -> T {
+    const ATTEMPTS: usize = 20;
+    for _ in 0..ATTEMPTS {
+        match run() {
+            Ok(report) => return report,
+            Err(BenchError::Unsteady { .. }) => {}
+            Err(error) => panic!("{error}"),
+        }
+    }
+    panic!("none of {ATTEMPTS} runs had a stable round");
+}

@@ -247,22 +247,20 @@ mod tests {
     #[test]
     #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_rows_with_durability() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = Arc::new(RealDisk::open(folder.path()).unwrap());
-        let bench = LogBench {
-            rounds: 3,
-            slice: Duration::from_millis(20),
-            options: Options {
-                segment_bytes: 1 << 20,
-                ..Options::default()
-            },
-            ..LogBench::new(disk, Env::real())
-        };
-        let report = match log(bench) {
-            Ok(report) => report,
-            Err(BenchError::Unsteady { rounds: 3 }) => return, // The machine is too busy.
-            Err(error) => panic!("{error}"),
-        };
+        let report = crate::error::until_steady(|| {
+            let folder = tempfile::tempdir().unwrap();
+            let disk = Arc::new(RealDisk::open(folder.path()).unwrap());
+            let bench = LogBench {
+                rounds: 3,
+                slice: Duration::from_millis(20),
+                options: Options {
+                    segment_bytes: 1 << 20,
+                    ..Options::default()
+                },
+                ..LogBench::new(disk, Env::real())
+            };
+            log(bench)
+        });
         assert_eq!(report.rounds + report.left_out.len(), 3);
         for row in &report.rows {
             // This row is the difference of two measurements, which is 0 if the disk is uneven.

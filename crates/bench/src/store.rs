@@ -224,11 +224,7 @@ mod tests {
             slice: Duration::from_millis(20),
             ..StoreBench::new(disk, folder.path().to_owned(), Env::real())
         };
-        let report = match store(&bench) {
-            Ok(report) => report,
-            Err(BenchError::Unsteady { rounds: 3 }) => return, // The machine is too busy.
-            Err(error) => panic!("{error}"),
-        };
+        let report = crate::error::until_steady(|| store(&bench));
         assert_eq!(report.rounds + report.left_out.len(), 3);
         assert!(report.rows.iter().all(|row| row.median > 0.0), "{report}");
         let text = report.to_string();

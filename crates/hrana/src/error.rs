@@ -13,6 +13,7 @@
 use crate::codes;
 use sqlrep_connection::{ConnectionError, LOCKED_MESSAGE};
 use sqlrep_core::{ReadError, Retry, WriteError};
+use sqlrep_service::messages::SQL_ERROR;
 use sqlrep_service::{End, SessionError};
 use sqlrep_sql::SqlError;
 
@@ -26,7 +27,7 @@ const TOOBIG: i32 = 18;
 #[non_exhaustive]
 pub enum HranaError {
     /// An error from SQLite, or from a server rule that uses a SQLite result code.
-    #[error("SQLite error: {}", _0.client_message())]
+    #[error("{SQL_ERROR}{}", _0.client_message())]
     Sql(#[from] SqlError),
     /// A write was rejected, or its outcome is unknown.
     #[error(transparent)]
@@ -128,7 +129,7 @@ impl HranaError {
             _ => false,
         };
         match is_locked {
-            true => format!("SQLite error: {LOCKED_MESSAGE}"),
+            true => format!("{SQL_ERROR}{LOCKED_MESSAGE}"),
             false => self.to_string(),
         }
     }

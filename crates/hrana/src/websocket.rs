@@ -6,6 +6,7 @@ use crate::request::read;
 use crate::ws_session::{ClientMessage, MessageKind, WsSession};
 use crate::{Hrana, HranaError, RequestOptions, Rights, render};
 use futures_util::{SinkExt, StreamExt};
+use sqlrep_service::messages::AUTHENTICATION_FAILED;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, interval, timeout};
@@ -89,8 +90,10 @@ pub fn subprotocol(offered: &str) -> Result<&'static str, HranaError> {
 pub fn auth_error() -> HranaError {
     HranaError::request(
         "AUTH_FAILED",
-        "authentication failed: the user name, password or token is wrong, or the user lacks the \
-         query permission for this database; a driver sends USER:PASSWORD as its token",
+        format!(
+            "{AUTHENTICATION_FAILED}: the user name, password or token is wrong, or the user lacks \
+             the query permission for this database; a driver sends USER:PASSWORD as its token"
+        ),
     )
 }
 

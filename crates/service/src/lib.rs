@@ -28,6 +28,8 @@ mod files;
 mod listener;
 #[doc(hidden)]
 pub mod logging;
+#[doc(hidden)]
+pub mod messages;
 mod metrics;
 #[cfg(feature = "mock")]
 pub mod mock;

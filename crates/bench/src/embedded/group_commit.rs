@@ -143,13 +143,11 @@ mod tests {
     #[test]
     #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_compares_group_commit_on_and_off() {
-        let Some(report) = short_run(
+        let report = short_run(
             Part::Gathering,
             Duration::from_millis(100),
             Some(Duration::from_millis(2)),
-        ) else {
-            return;
-        };
+        );
         assert_eq!(report.rows.len(), 8);
         let times = report.rows.iter().filter(|row| row.unit == "x");
         assert!(times.clone().all(|row| row.median > 1.0), "{report}");

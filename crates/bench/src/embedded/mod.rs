@@ -75,13 +75,8 @@ pub fn embedded(bench: &EmbeddedBench, part: Part) -> Result<Report, BenchError>
 mod tests {
     use super::*;
 
-    /// Runs a few short rounds in page mode. Returns `None` if the machine is too busy for a stable
-    /// round.
-    pub(super) fn short_run(
-        part: Part,
-        slice: Duration,
-        sync_floor: Option<Duration>,
-    ) -> Option<Report> {
+    /// Runs a few short rounds in page mode.
+    pub(super) fn short_run(part: Part, slice: Duration, sync_floor: Option<Duration>) -> Report {
         let folder = tempfile::tempdir().unwrap();
         let bench = EmbeddedBench {
             folder: folder.path().to_owned(),
@@ -91,10 +86,6 @@ mod tests {
             slice,
             sync_floor,
         };
-        match embedded(&bench, part) {
-            Ok(report) => Some(report),
-            Err(BenchError::Unsteady { rounds: 3 }) => None,
-            Err(error) => panic!("{error}"),
-        }
+        crate::error::until_steady(|| embedded(&bench, part))
     }
 }

@@ -217,13 +217,11 @@ mod tests {
     #[test]
     #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_rows_with_durability() {
-        let Some(report) = short_run(
+        let report = short_run(
             Part::Node,
             Duration::from_millis(20),
             Some(Duration::from_millis(1)),
-        ) else {
-            return;
-        };
+        );
         assert!(report.rows.iter().all(|row| row.median > 0.0), "{report}");
         let judged = report.rows.iter().filter(|row| row.is_met().is_some());
         assert_eq!(judged.count(), 1);

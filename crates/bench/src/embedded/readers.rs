@@ -286,9 +286,7 @@ mod tests {
     #[test]
     #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_both_readers() {
-        let Some(report) = short_run(Part::Readers, Duration::from_millis(100), None) else {
-            return;
-        };
+        let report = short_run(Part::Readers, Duration::from_millis(100), None);
         assert!(report.rows.iter().all(|row| row.median > 0.0), "{report}");
         let judged = report.rows.iter().filter(|row| row.is_met().is_some());
         assert_eq!(judged.count(), 2);

@@ -2,18 +2,19 @@
 //! they are those of rqlite and libSQL, or are written for their drivers.
 
 use hyper::StatusCode;
+use sqlrep_service::messages::{AUTHENTICATION_FAILED, NAMESPACE, NO_TLS, SETTINGS_LIST};
 
 pub(crate) fn explain(status: StatusCode, text: &str) -> String {
     if status == StatusCode::UNAUTHORIZED
-        && (text.is_empty() || text.starts_with("authentication failed"))
+        && (text.is_empty() || text.starts_with(AUTHENTICATION_FAILED))
     {
         format!("{status}; check --user, its password and its permissions")
-    } else if let Some(rest) = text.strip_prefix("Namespace ") {
+    } else if let Some(rest) = text.strip_prefix(&format!("{NAMESPACE} ")) {
         format!("the database {rest}; sqlrep db list shows the databases")
-    } else if let Some((unknown, _)) = text.split_once("; `sqlrep settings` lists them:") {
+    } else if let Some((unknown, _)) = text.split_once(SETTINGS_LIST) {
         // The list is too long to be shown completely.
-        format!("{unknown}; sqlrep settings lists the names, and sqlrep node -h a node's flags")
-    } else if text.starts_with("Client sent an HTTP request to an HTTPS server") {
+        format!("{unknown}sqlrep settings lists the names, and sqlrep node -h a node's flags")
+    } else if text.starts_with(NO_TLS) {
         format!("{text} Use --addr https://HOST:PORT, or --profile without SQLREP_ADDR")
     } else if text.is_empty() {
         status.to_string()

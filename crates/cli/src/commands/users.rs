@@ -9,6 +9,7 @@ use crate::output::terminal::{self, escape_control};
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};
 use sqlrep_access::matches_any;
+use sqlrep_service::messages::NO_USER;
 
 const PATH: &str = "/v1/users";
 
@@ -169,7 +170,7 @@ fn perform(client: &Client, action: &Action) -> Result<Value, String> {
         Action::Remove(user) => send("DELETE", &path(user), Value::Null),
     };
     result.map_err(|error| match error {
-        ClientError::Rejected(why) if why.starts_with("404") && !why.contains("no user") => {
+        ClientError::Rejected(why) if why.starts_with("404") && !why.contains(NO_USER) => {
             "the node's release has no replicated users; upgrade all nodes first".to_owned()
         }
         error => error.to_string(),

@@ -29,6 +29,7 @@ use sqlrep_access::JwtRejection;
 use sqlrep_changes::Cursor;
 use sqlrep_core::{CatalogError, ReadError, Retry, WriteError};
 use sqlrep_service::catalog::DatabaseError;
+use sqlrep_service::messages::{NAMESPACE, NO_USER};
 use sqlrep_service::users::UsersError;
 use sqlrep_service::{AdminError, End, FeedError, FileError, SessionError};
 use std::io;
@@ -133,15 +134,15 @@ pub(crate) enum ApiError {
     Database(#[from] DatabaseError),
     #[error(transparent)]
     Users(#[from] UsersError),
-    #[error("there is no user {0:?}")]
+    #[error("{NO_USER} {0:?}")]
     NoSuchUser(String),
     #[error("the user {0:?} exists already")]
     UserExists(String),
     /// The message is that of libSQL's server.
-    #[error("Namespace `{0}` doesn't exist")]
+    #[error("{NAMESPACE} `{0}` doesn't exist")]
     NoSuchDatabase(String),
     /// The message is that of libSQL's server.
-    #[error("Namespace `{0}` already exists")]
+    #[error("{NAMESPACE} `{0}` already exists")]
     DatabaseExists(String),
     #[error("no deleted database was named {0:?}; a deleted database is purged after 24 hours")]
     NoDeletedDatabase(String),

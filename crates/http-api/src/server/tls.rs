@@ -2,6 +2,7 @@
 
 use crate::Options;
 use sqlrep_access::begins_tls;
+use sqlrep_service::messages::NO_TLS;
 use std::io;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -11,10 +12,6 @@ use tokio_rustls::server::TlsStream;
 
 /// Timeout for the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-
-/// Response to a plaintext request on a TLS port, identical to that of Go's server and thus rqlite.
-const NO_TLS: &[u8] =
-    b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
 /// A connection that is ready for its first request.
 pub(crate) enum Transport {
@@ -59,7 +56,8 @@ async fn plain(mut stream: TcpStream, is_served: bool) -> Option<Transport> {
 /// Responds, and discards the request. Closing a socket with unread data resets the connection, and
 /// the client may then lose the response.
 async fn reject(stream: &mut TcpStream) -> io::Result<u64> {
-    stream.write_all(NO_TLS).await?;
+    let response = format!("HTTP/1.0 400 Bad Request\r\n\r\n{NO_TLS}\n");
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
     tokio::io::copy(stream, &mut tokio::io::sink()).await
 }
@@ -84,6 +82,8 @@ mod tests {
         let server = async { plain(listener.accept().await.unwrap().0, false).await };
         let (response, transport) = tokio::join!(client, server);
         assert!(transport.is_none());
-        assert_eq!(response, NO_TLS);
+        let of_rqlite =
+            b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
+        assert_eq!(response, of_rqlite);
     }
 }

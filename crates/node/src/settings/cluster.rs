@@ -4,6 +4,7 @@ use crate::NodeError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sqlrep_core::KeyLimits;
+use sqlrep_service::messages::SETTINGS_LIST;
 use sqlrep_sql::SqlSettings;
 use std::collections::BTreeMap;
 
@@ -211,7 +212,7 @@ pub(crate) fn unknown_setting<'a>(
         .to_lowercase();
     let advice = match known.contains(&&*meant) {
         true => format!("write it as {meant}"),
-        false => format!("`sqlrep settings` lists them: {}", known.join(", ")),
+        false => format!("{SETTINGS_LIST} {}", known.join(", ")),
     };
     NodeError::refused(format!("unknown cluster setting {name}; {advice}"))
 }

@@ -19,32 +19,28 @@ const LOSSY_DATABASES: [&str; 7] = [
     "UTF-16le",
 ];
 
-/// Runs the shell. Returns `None` if it is not installed.
-fn shell(file: &Path, arguments: &[&str], input: &str) -> Option<Output> {
+fn shell(file: &Path, arguments: &[&str], input: &str) -> Output {
     let mut command = Command::new("sqlite3");
     command.arg("-batch").arg(file).args(arguments);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let Ok(mut child) = command.stderr(Stdio::piped()).spawn() else {
-        println!("skipped: the sqlite3 shell is not installed");
-        return None;
-    };
+    let child = command.stderr(Stdio::piped()).spawn();
+    let mut child = child.expect("failed to start the sqlite3 shell");
     let mut stdin = child.stdin.take().unwrap();
     // The write may fail, because the shell ignores its input if a command is given as an argument.
     drop(stdin.write_all(input.as_bytes()));
     drop(stdin);
-    Some(child.wait_with_output().unwrap())
+    child.wait_with_output().unwrap()
 }
 
 #[test]
+#[ignore = "needs the sqlite3 shell"]
 fn shell_loads_dumps_exactly() {
     let directory = tempfile::tempdir().unwrap();
     for (name, sql) in ALL {
         let first = create(sql);
         let text = dump_text(&first);
         let file = directory.path().join(name);
-        let Some(output) = shell(&file, &[], &text) else {
-            return;
-        };
+        let output = shell(&file, &[], &text);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.success() && stderr.is_empty(),
@@ -57,15 +53,14 @@ fn shell_loads_dumps_exactly() {
 }
 
 #[test]
+#[ignore = "needs the sqlite3 shell"]
 fn dumps_of_the_shell_load() {
     let directory = tempfile::tempdir().unwrap();
     for (name, sql) in ALL {
         let file = directory.path().join(name);
         let first = Connection::open(&file).unwrap();
         first.execute_batch(sql).unwrap();
-        let Some(output) = shell(&file, &[".dump"], "") else {
-            return;
-        };
+        let output = shell(&file, &[".dump"], "");
         let mut second = memory();
         sqlrep_script::run(&mut second, &output.stdout[..], |_| {}).expect(name);
         if !LOSSY_DATABASES.contains(&name) {

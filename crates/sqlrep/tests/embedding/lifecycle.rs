@@ -142,6 +142,23 @@ async fn servers_use_tls_and_authenticate_clients() {
 }
 
 #[tokio::test]
+async fn members_are_listed_with_their_advertised_addresses() {
+    let one = single(|node| {
+        node.advertised_raft_address("localhost:1")
+            .http_address("127.0.0.1:0")
+            .advertised_http_address("localhost:2")
+    })
+    .await;
+    assert_eq!(one.node.raft_address(), "localhost:1");
+    let url = format!("http://{}/nodes", one.node.http_address().unwrap());
+    let mut curl = std::process::Command::new("curl");
+    let output = curl.args(["-sS", "--noproxy", "*", &url]).output().unwrap();
+    let nodes = String::from_utf8_lossy(&output.stdout);
+    assert!(nodes.contains(r#""localhost:1""#), "{output:?}");
+    assert!(nodes.contains(r#""http://localhost:2""#), "{output:?}");
+}
+
+#[tokio::test]
 async fn server_listens_for_dqlite_clients() {
     let one = single(|node| {
         node.http_address("127.0.0.1:0")

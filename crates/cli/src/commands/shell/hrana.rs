@@ -8,13 +8,14 @@ use rusqlite::types::Value;
 use serde::Deserialize;
 use serde_json::json;
 use sqlrep_connection::ConnectionError;
+use sqlrep_service::messages::SQL_ERROR;
 use std::fmt::Display;
-
-/// The prefix of an error that a statement caused, as opposed to the cluster.
-const SQL_ERROR: &str = "SQLite error: ";
 
 /// The API's error message for a cluster without a leader, which is the same in every release.
 const NO_LEADER: &str = "leader not found";
+
+/// The start of the error for an idempotency key that has expired.
+const KEY_EXPIRED: &str = "the idempotency key";
 
 /// Builds a request that runs a statement with text parameters, and then asks whether a transaction
 /// is open.
@@ -77,7 +78,7 @@ impl From<EncodedFailure> for Failure {
                 FailureKind::BatonExpired
             }
             (Some("SQLITE_BUSY"), _) => FailureKind::Busy,
-            (Some("OUTCOME_UNKNOWN"), _) if message.starts_with("the idempotency key") => {
+            (Some("OUTCOME_UNKNOWN"), _) if message.starts_with(KEY_EXPIRED) => {
                 FailureKind::KeyExpired
             }
             (Some("OUTCOME_UNKNOWN"), _) => FailureKind::Unknown,
@@ -238,6 +239,17 @@ fn quote_numbers(json: &str) -> String {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use sqlrep_core::{ReadError, WriteError};
+
+    #[test]
+    fn the_texts_that_are_matched_are_those_of_the_errors() {
+        assert!(WriteError::KeyExpired.to_string().starts_with(KEY_EXPIRED));
+        assert_eq!(
+            WriteError::NotLeader { leader: None }.to_string(),
+            NO_LEADER
+        );
+        assert_eq!(ReadError::NotLeader { leader: None }.to_string(), NO_LEADER);
+    }
 
     fn parse_row(values: &str) -> Result<Vec<Value>, ClientError> {
         let text = format!(
