@@ -18,7 +18,17 @@ struct Layout {
     allows_cycles: bool,
 }
 
-const LAYOUTS: &[Layout] = &[CORE, NODE, HTTP_API, SERVER, WAL_SM, TRANSPORT_TCP, HOST];
+const LAYOUTS: &[Layout] = &[
+    CORE,
+    NODE,
+    HTTP_API,
+    SERVER,
+    WAL_SM,
+    TRANSPORT_TCP,
+    HOST,
+    CLI,
+    BACKUP,
+];
 
 const HOST: Layout = Layout {
     name: "host",
@@ -35,6 +45,61 @@ const WAL_SM: Layout = Layout {
 const TRANSPORT_TCP: Layout = Layout {
     name: "transport-tcp",
     levels: &[],
+    allows_cycles: false,
+};
+
+/// The table for this crate is in its `lib.rs`.
+const CLI: Layout = Layout {
+    name: "cli",
+    levels: &[
+        ("flags", 1),
+        ("output", 2),
+        ("client", 3),
+        ("supervisor", 4),
+        ("commands", 5),
+        ("command_line", 6),
+    ],
+    allows_cycles: false,
+};
+
+const BACKUP: Layout = Layout {
+    name: "backup",
+    levels: &[
+        ("store", 1),
+        ("clock_steps", 2),
+        ("credentials", 2),
+        ("encryption", 2),
+        ("lease", 2),
+        ("losses", 2),
+        ("headers", 3),
+        ("reader", 3),
+        ("remote", 3),
+        ("stamp", 4),
+        ("time_search", 4),
+        ("plan", 5),
+        ("recorded_checksum", 5),
+        ("succession", 5),
+        ("monitor", 6),
+        ("old_keys", 6),
+        ("owner", 6),
+        ("point_in_time", 6),
+        ("restore", 6),
+        ("verify", 6),
+        ("follow", 7),
+        ("log_index", 7),
+        ("salvage", 7),
+        ("writer", 7),
+        ("levels", 8),
+        ("compactor", 9),
+        ("databases", 10),
+        ("sqlite", 10),
+        ("configuration", 11),
+        ("destination", 11),
+        ("fake_cloud", 12),
+        ("full_backup", 12),
+        ("rotation", 12),
+        ("deprecated", 13),
+    ],
     allows_cycles: false,
 };
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 /// The numbers of the rules in docs/internals/safety-rules.md.
-const RULES: std::ops::RangeInclusive<u32> = 1..=50;
+const RULES: std::ops::RangeInclusive<u32> = 1..=52;
 
 const PAGE: &str = "docs/internals/safety-rules.md";
 
