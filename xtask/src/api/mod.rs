@@ -28,8 +28,23 @@ use std::process::ExitCode;
 
 const LISTING: &str = "tests/released/api.txt";
 
+/// The only crates whose public API may grow. Every public item is a promise without an end.
+const OPEN_CRATES: [&str; 8] = [
+    "sqlrep",
+    "sqlrep_cli",
+    "sqlrep_core",
+    "sqlrep_host",
+    "sqlrep_sql",
+    "sqlrep_statement_sm",
+    "sqlrep_transport_tcp",
+    "sqlrep_wal_sm",
+];
+
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
-    let checked = read_listing(tree).and_then(|text| check_listing(tree, &text));
+    let checked = read_listing(tree).and_then(|text| {
+        check_growth(tree, &text, &OPEN_CRATES)?;
+        check_listing(tree, &text)
+    });
     let problems = checked.err().unwrap_or_default();
     problems.lines().map(str::to_owned).collect()
 }
@@ -55,9 +70,32 @@ fn read_listing(tree: &Tree) -> TaskResult<String> {
 }
 
 fn write(tree: &Tree, is_release: bool) -> TaskResult<()> {
-    let text = regenerate(tree, &read_listing(tree)?, is_release)?;
+    let text = read_listing(tree)?;
+    check_growth(tree, &text, &OPEN_CRATES)?;
+    let text = regenerate(tree, &text, is_release)?;
     std::fs::write(tree.root.join(LISTING), text)
         .map_err(|error| format!("failed to write {LISTING}: {error}"))
+}
+
+/// Fails with one line for each addition to the listing `text` that isn't in an `open` crate.
+fn check_growth(tree: &Tree, text: &str, open: &[&str]) -> TaskResult<()> {
+    let mut problems = Vec::new();
+    for line in regenerate(tree, text, false)?.lines() {
+        let Some(addition) = line.strip_prefix("+ ") else {
+            continue;
+        };
+        let name = addition.split([':', '/']).next().unwrap_or_default();
+        if !open.contains(&name) {
+            problems.push(format!(
+                "the public API of {name} may not grow, but has `{addition}`; make it private, or \
+                 mark it with #[doc(hidden)]"
+            ));
+        }
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(problems.join("\n"))
 }
 
 fn check_listing(tree: &Tree, text: &str) -> TaskResult<()> {

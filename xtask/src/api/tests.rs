@@ -196,3 +196,23 @@ fn editing_the_listing_does_not_hide_a_break() {
         );
     }
 }
+
+#[test]
+fn only_an_open_crate_gains_public_items_and_a_new_crate_is_internal() {
+    let new_crate = "@c/Cargo.toml\npackage.name = \"c\"\n@c/src/lib.rs\n";
+    let public_crate = format!("\n{new_crate}pub fn new() {{}}");
+    let internal_crate = format!("\n{new_crate}#![doc(hidden)]\npub fn new() {{}}");
+    for (old, new, rejected) in [
+        ("// more", "pub fn new() {}", None),
+        ("// lower", "#[doc(hidden)] pub fn new() {}", None),
+        ("// lower", "pub fn new() {}", Some("b may not grow")),
+        ("// lower", &internal_crate, None),
+        ("// lower", &public_crate, Some("c may not grow")),
+    ] {
+        let checked = check_growth(&tree(&[(old, new)]), &released(), &["a"]);
+        match rejected {
+            Some(expected) => assert!(checked.unwrap_err().contains(expected), "{new}"),
+            None => assert_eq!(checked, Ok(()), "{new}"),
+        }
+    }
+}
