@@ -92,7 +92,8 @@ mod tests {
         let quorum = Some(Check::Quorum);
         let audit = Some(Check::QuorumAndDestination);
         let mut schedule = UploadSchedule::new(Duration::from_secs(1), at(0));
-        // The time, whether the loop uploads, the newest own and listed transactions, and the check.
+        // The time, whether the loop uploads, the newest own and listed transactions, and the
+        // check.
         for (seconds, uploads, own, listed, expected, why) in [
             (19, false, 5, 5, None, "too early"),
             (20, false, 5, 5, audit, "recently opened"),
