@@ -341,6 +341,8 @@ mod tests {
     fn tests_are_exempt() {
         let text = "#[cfg(test)] mod tests { use crate::member::Member; }";
         assert_eq!(found("state/a.rs", text), 0);
+        let text = "#[cfg(test)] impl crate::member::Member {}";
+        assert_eq!(found("state/a.rs", text), 0);
         assert_eq!(found("state/tests.rs", "use crate::member::Member;"), 0);
     }
 }

@@ -5,7 +5,7 @@ use crate::signatures::is_test;
 use crate::tree::SourceFile;
 use std::collections::{BTreeMap, BTreeSet};
 use syn::visit::{self, Visit};
-use syn::{ItemMod, ItemUse, Path, UseTree, Visibility};
+use syn::{ItemImpl, ItemMod, ItemUse, Path, UseTree, Visibility};
 
 /// The path of a module, which is empty for the crate's root.
 pub(super) type Module = Vec<String>;
@@ -131,6 +131,12 @@ impl<'ast> Visit<'ast> for Paths {
     fn visit_item_mod(&mut self, module: &'ast ItemMod) {
         if !is_test(&module.attrs) {
             visit::visit_item_mod(self, module);
+        }
+    }
+
+    fn visit_item_impl(&mut self, block: &'ast ItemImpl) {
+        if !is_test(&block.attrs) {
+            visit::visit_item_impl(self, block);
         }
     }
 

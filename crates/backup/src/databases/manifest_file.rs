@@ -181,7 +181,8 @@ fn listed(row: &Row<'_>) -> rusqlite::Result<Listed> {
     })
 }
 
-#[cfg(all(test, feature = "places"))]
+#[cfg(test)]
+#[cfg(feature = "places")]
 mod tests {
     use super::*;
     use crate::store::DirectoryStore;

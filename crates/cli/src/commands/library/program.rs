@@ -111,7 +111,8 @@ fn interpreter_line(path: &Path) -> Option<String> {
     text.lines().next().map(String::from)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
