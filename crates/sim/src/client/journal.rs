@@ -5,6 +5,7 @@
 //! happened, how often, and in which order.
 
 use crate::check::feed::FeedConfig;
+use crate::config::KEY_AGE;
 use crate::history::{CallResult, JournalOp, Operation, Route};
 use crate::machine::{Machine, Milestone, name};
 use crate::random::Random;
@@ -69,6 +70,12 @@ pub(crate) fn api(world: &World, machine: &Machine, node: &Node, boot: u64) -> A
     Arc::new(InProcess::new(api, random.any()))
 }
 
+/// A queued write that the node has accepted, and whose result the client hasn't waited for.
+struct Accepted {
+    call: usize,
+    sent_at: Duration,
+}
+
 pub(crate) struct JournalClient {
     world: World,
     machine: Machine,
@@ -78,7 +85,7 @@ pub(crate) struct JournalClient {
     name: String,
     /// Queued calls without a known outcome. A later acknowledged `wait` confirms that they
     /// committed.
-    accepted: Vec<usize>,
+    accepted: Vec<Accepted>,
     acknowledged: u64,
 }
 
@@ -244,6 +251,7 @@ impl JournalClient {
             parameters += "&transaction";
         }
         let call = self.begin(&op);
+        let sent_at = self.world.now();
         let mut was_accepted = false;
         if key.is_some() {
             let target = self.execute(&parameters);
@@ -259,18 +267,27 @@ impl JournalClient {
         }
         if wait && result == CallResult::Done {
             self.world.count(QUEUED);
-            for earlier in self.accepted.drain(..) {
-                self.world
-                    .history
-                    .end(earlier, self.world.now(), CallResult::Done);
-            }
+            self.confirm_accepted();
         } else if was_accepted || result == CallResult::Done {
             if !must_fail {
-                self.accepted.push(call);
+                self.accepted.push(Accepted { call, sent_at });
             }
             return self.end(call, &op, CallResult::Unknown("accepted".to_owned()));
         }
         self.end(call, &op, result)
+    }
+
+    /// Records that the earlier queued writes have been executed, because a later one has.
+    fn confirm_accepted(&mut self) {
+        let now = self.world.now();
+        let has_small_limits = self.machine.shape.key_limits.is_some();
+        for Accepted { call, sent_at } in self.accepted.drain(..) {
+            // The queue gives up a write whose outcome is unknown once its key has expired.
+            let may_have_expired = has_small_limits && now - sent_at >= KEY_AGE;
+            if !may_have_expired {
+                self.world.history.end(call, now, CallResult::Done);
+            }
+        }
     }
 
     /// Loads SQL text with `filler` additional statements that change nothing.
