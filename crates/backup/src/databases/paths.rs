@@ -47,8 +47,8 @@ pub async fn find_manifest(root: &dyn Store) -> Result<Option<Arc<dyn Store>>, B
     }
 }
 
-/// Returns the newest transaction of the manifest and its stamp, whose checksum is the [`digest`]
-/// of the live databases.
+/// Returns the newest transaction of the manifest and its stamp, whose checksum is the
+/// [`digest`](super::digest) of the live databases.
 ///
 /// # Errors
 ///

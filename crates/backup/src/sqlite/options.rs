@@ -3,7 +3,7 @@
 use crate::levels::Levels;
 use std::time::Duration;
 
-/// Options for [`replicate`].
+/// Options for [`replicate`](crate::replicate).
 #[derive(Clone, Debug)]
 pub struct ReplicateOptions {
     /// Minimum interval between two level 0 files.

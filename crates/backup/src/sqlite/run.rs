@@ -18,7 +18,8 @@ pub(super) struct Ownership {
     pub(super) restore: Option<RestoreRecord>,
 }
 
-/// The state of one call of [`replicate`] that is kept when the database is reopened.
+/// The state of one call of [`replicate`](crate::replicate) that is kept when the database is
+/// reopened.
 pub(super) struct Run {
     pub(super) path: PathBuf,
     pub(super) env: Env,

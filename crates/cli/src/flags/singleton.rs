@@ -10,6 +10,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+pub(crate) const SOCKET_VARIABLE: &str = "SQLREP_HEALTH_SOCKET";
+
 /// The signals that a supervisor passes on to its program.
 pub(crate) const SIGNALS: &[(&str, Signal)] = &[
     ("TERM", Signal::TERM),
@@ -102,8 +104,6 @@ impl FromStr for Forward {
         })
     }
 }
-
-pub(crate) const SOCKET_VARIABLE: &str = "SQLREP_HEALTH_SOCKET";
 
 #[cfg(test)]
 mod tests {

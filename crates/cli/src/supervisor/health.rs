@@ -14,6 +14,9 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+/// The pause after a listener's error, which can last, as when descriptors have run out.
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
 #[derive(Clone, Copy)]
 pub(super) enum Phase {
     Idle,
@@ -62,6 +65,3 @@ pub(super) async fn serve(
         }
     }
 }
-
-/// The pause after a listener's error, which can last, as when descriptors have run out.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

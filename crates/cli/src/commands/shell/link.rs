@@ -4,7 +4,7 @@ use super::level::Level;
 use crate::client::{ClientError, Outcome, RawResponse};
 use std::time::Duration;
 
-/// The effects of a [`Connection`]. Tests implement this trait with a mock.
+/// The effects of a `Connection`. Tests implement this trait with a mock.
 pub(super) trait Link {
     /// Posts a body, with an `Idempotency-Key` header if there is a key.
     fn post(&self, path: &str, key: Option<&str>, body: &str) -> Result<RawResponse, ClientError>;

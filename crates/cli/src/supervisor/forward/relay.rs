@@ -18,6 +18,9 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+/// Time in which the last bytes of an instance can still arrive.
+pub(super) const LAST_BYTES: Duration = Duration::from_secs(2);
+
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(15))
     .with_interval(Duration::from_secs(15));
@@ -182,6 +185,3 @@ pub(super) async fn run(
         end = &mut upload => finish(end, &client, download).await,
     }
 }
-
-/// Time in which the last bytes of an instance can still arrive.
-pub(super) const LAST_BYTES: Duration = Duration::from_secs(2);
