@@ -3,6 +3,9 @@
 use crate::harness::cluster::Cluster;
 use crate::harness::waiting::until;
 
+/// Number of tasks that wait for a tick of `Ticker`, each of which needs at most one timer.
+const PERIODIC_TASKS: usize = 13;
+
 #[test]
 fn background_tasks_wait_on_kernel_timers() {
     let mut cluster = Cluster::with_flags(1, &[]);
@@ -16,5 +19,5 @@ fn background_tasks_wait_on_kernel_timers() {
         let files = std::fs::read_dir(&open).unwrap().map(Result::unwrap);
         Some(files.filter(is_timer).count()).filter(|count| *count > 0)
     });
-    assert!(timers < 10, "{timers} timers for six background tasks");
+    assert!(timers <= PERIODIC_TASKS, "{timers} timers are open");
 }
