@@ -71,6 +71,7 @@ jobs:
       matrix:
         suites:
           - lint advisories test sweeps sim-short
+          - long-cluster long-backups long-clients
           - e2e
           - clients console litestream apps dqlite drivers backups django
           - packages

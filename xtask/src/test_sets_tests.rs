@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 const RULES: &str = "[other xtask]\nslow *\n\n[xtask xtask] # Ours\r\n\
-                     slow test_sets_tests::*\r\nquick *::mistakes_are_reported\n";
+                     slow test_sets_tests::*\r\nquick *::mistakes_are_reported\n\
+                     long *::each_heading_names_a_test_binary\n";
 
 fn list(rules: &str, set: Option<&str>, arguments: &[&str]) -> TaskResult<Vec<String>> {
     let root = tempfile::tempdir().unwrap();
@@ -37,10 +38,12 @@ fn list(rules: &str, set: Option<&str>, arguments: &[&str]) -> TaskResult<Vec<St
 
 #[test]
 fn each_test_is_in_one_set() {
-    let [mut quick, slow, all] = [None, Some("slow"), Some("all")]
+    let [mut quick, slow, long, all] = [None, Some("slow"), Some("long"), Some("all")]
         .map(|set| list(RULES, set, &["--test-threads", "2"]).unwrap());
-    assert_eq!(slow.len(), 3, "{slow:?}");
+    assert_eq!(slow.len(), 2, "{slow:?}");
+    assert_eq!(long.len(), 1, "{long:?}");
     quick.extend(slow);
+    quick.extend(long);
     quick.sort();
     assert_eq!(quick, all);
     assert_eq!(list("", None, &[]), Ok(all));
@@ -52,7 +55,7 @@ fn filters_keep_their_meaning() {
     let count = |set, arguments: &[&str]| list(RULES, set, arguments).unwrap().len();
     assert_eq!(count(None, &["test_sets"]), 4);
     assert_eq!(count(Some("quick"), &["test_sets"]), 1);
-    assert_eq!(count(Some("slow"), &["--skip", "filters"]), 2);
+    assert_eq!(count(Some("slow"), &["--skip", "filters"]), 1);
     assert_eq!(count(None, &["--"]), count(None, &[]));
     assert_eq!(count(None, &["--include-ignored"]), count(Some("all"), &[]));
 }

@@ -135,6 +135,8 @@ const MOUNTS: Paths = &[
     "tests/apps/",
     "xtask/src/apps",
 ];
+/// What every end-to-end test runs.
+const END_TO_END: Paths = &["crates/cli/src/", "crates/server/src/", "tests/tests/"];
 const INSTALLATION: &[Paths] = &[
     MANIFESTS,
     &[
@@ -182,6 +184,40 @@ const SUITES: &[Suite] = &[
     ])
     // `cargo test` has only a sample of these, so they run outside the budget.
     .in_ci(0),
+    Suite::new(
+        "long-cluster",
+        "SQLREP_TEST_SET=long cargo test --locked --test cluster -- \
+         compatibility:: limits:: members:: operation:: replication::",
+    )
+    .watches(&[REPLICATION, END_TO_END, HTTP])
+    .in_ci(4),
+    Suite::new(
+        "long-backups",
+        "SQLREP_TEST_SET=long cargo test --locked --test cluster -- \
+         backups:: changes:: databases:: manual::",
+    )
+    .watches(&[
+        REPLICATION,
+        END_TO_END,
+        BACKUP,
+        &["crates/mirror/src/", "crates/webhook/src/"],
+    ])
+    .in_ci(3),
+    Suite::new(
+        "long-clients",
+        "SQLREP_TEST_SET=long cargo test --locked --test cluster -- \
+         clients:: commands:: extension::",
+    )
+    .watches(&[
+        REPLICATION,
+        END_TO_END,
+        HTTP,
+        SERVICE,
+        SQL,
+        MOUNTS,
+        &["crates/connection/src/", "crates/hrana/src/"],
+    ])
+    .in_ci(3),
     Suite::new("clients", "cargo xtask clients")
         .watches(&[HTTP, SERVICE, SQL, &["tests/clients/"]])
         .in_ci(2),
@@ -340,6 +376,22 @@ mod tests {
                 path.exists() || path.with_extension("rs").exists(),
                 "{path:?}"
             );
+        }
+    }
+
+    #[test]
+    fn each_long_test_has_a_suite_in_the_commit_gate() {
+        let sets = include_str!("../../../tests/sets.txt").lines();
+        let patterns = Vec::from_iter(sets.filter_map(|line| line.strip_prefix("long ")));
+        assert!(!patterns.is_empty());
+        for pattern in patterns {
+            let topic = pattern.trim().split_inclusive("::").next().unwrap();
+            let runs_it = |suite: &Suite| {
+                suite.minutes.is_some()
+                    && suite.command.starts_with("SQLREP_TEST_SET=long ")
+                    && suite.command.split(' ').any(|word| word == topic)
+            };
+            assert!(SUITES.iter().any(runs_it), "{pattern}");
         }
     }
 

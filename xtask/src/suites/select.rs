@@ -39,7 +39,7 @@ pub(crate) fn print(tree: &Tree) -> ExitCode {
         } else {
             "skipped"
         };
-        eprintln!("{verdict:9} {:11} {}", decision.name, decision.reason);
+        eprintln!("{verdict:9} {:12} {}", decision.name, decision.reason);
     }
     println!("{}", selected_names(&decisions));
     ExitCode::SUCCESS
