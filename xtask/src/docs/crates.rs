@@ -32,8 +32,9 @@ const ENTRY_POINTS: &str = "
 
 | To change | Edit |
 | --- | --- |
-| A command, or one of its flags | Its module in `crates/cli/src/commands`. A command with a directory has its flags in `arguments.rs`, such as `crates/cli/src/commands/init/arguments.rs`. |
-| A metric | `crates/service/src/metrics.rs` declares it, `crates/node/src/service/status.rs` measures it, and `docs/reference/metrics.md` describes it. |
+| A flag of a command | The command's module in `crates/cli/src/commands`, or the `arguments.rs` in that module's directory if it has one. The flags that select a node are in `crates/cli/src/client/remote.rs`. |
+| The list of commands, or the examples in the help | `crates/cli/src/command_line` |
+| A metric | `crates/service/src/metrics.rs` declares it, and `docs/reference/metrics.md` describes it. A counter's name ends in `_total`. `crates/node/src/service/status.rs` collects the node's values, and `crates/http-api/src/monitoring/metrics.rs` those of the HTTP API. |
 | An HTTP endpoint | `crates/http-api/src/routes.rs` |
 | A setting of the whole cluster | `crates/node/src/settings` |
 | An end-to-end test | See [the tests](../tests/README.md). |
