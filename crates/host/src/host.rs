@@ -142,7 +142,9 @@ impl<M: StateMachine> Host<M> {
                 ..ReadBound::default()
             };
             match Box::pin(self.member.permit(ReadLevel::Linearizable, bound)).await {
-                Err(ReadError::NotLeader { .. }) if Instant::now() + ELECTION_POLL < deadline => {
+                Err(ReadError::NotLeader { .. })
+                    if Instant::now() + ELECTION_POLL < deadline && !self.member.is_sidelined() =>
+                {
                     sleep(ELECTION_POLL).await;
                 }
                 permit => return Ok(permit.map(drop)?),

@@ -57,6 +57,14 @@ impl<M: StateMachine> Member<M> {
         self.inner.membership.is_removed()
     }
 
+    /// Returns whether this node's disk is stalled and another node must lead. No request should
+    /// then wait for a leader, because this node can't learn of one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_sidelined(&self) -> bool {
+        self.inner.raft.is_sidelined()
+    }
+
     /// Makes this node, whenever it becomes the leader, delay other writes for up to `time`, so
     /// that the transaction that had the writer can reclaim it.
     #[doc(hidden)]

@@ -114,7 +114,9 @@ impl Queries {
             // Like a write, a query waits for an election. It has no effects, so the next leader
             // can run it whatever happened to it.
             let left = wait_max.saturating_sub(self.clock.now().since(since) + ELECTION_POLL);
-            let may_wait = matches!(error, ReadError::NotLeader { .. }) && !left.is_zero();
+            let may_wait = matches!(error, ReadError::NotLeader { .. })
+                && !left.is_zero()
+                && !self.peers.member.is_sidelined();
             if forwards == FORWARDS_MAX
                 || !(is_replaced || may_wait)
                 || !access_check::passes(left).await

@@ -2,8 +2,8 @@
 
 use super::mode::test_in_both_modes;
 use super::sessions::{assert_same_state, leader, start_with_rows};
-use super::world::{LIMIT, World, simulated, write};
-use sqlrep_core::{NodeId, WriteError};
+use super::world::{LIMIT, World, rows, simulated, write};
+use sqlrep_core::{NodeId, ReadLevel, WriteError};
 use sqlrep_env::{Executor, Turn, Wake, Worker};
 use sqlrep_node::{Node, NodeOptions};
 use sqlrep_service::{Role, WriteOptions};
@@ -103,7 +103,10 @@ async fn assert_cluster_survives(workers: &'static [&'static str]) {
     let rejected = database.execute(Request::execute(INSERT), WriteOptions::default());
     let error = rejected.await.unwrap_err();
     assert_eq!(error, WriteError::NotLeader { leader: None });
-    assert!(began.elapsed() < SECOND);
+    for level in [ReadLevel::Weak, ReadLevel::Linearizable, ReadLevel::Strong] {
+        assert_eq!(rows(hung, "SELECT 1", level).await, None);
+    }
+    assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
 
     HANG.set(None);
     Box::pin(hung.ready(LIMIT)).await.unwrap();
