@@ -222,9 +222,12 @@ impl<M: StateMachine> Membership<M> {
             probes,
         };
         let answers = search.describe_probes();
-        let advice = match self.raft.shared.is_outdated.load(Ordering::Relaxed) {
-            true => OUTDATED_DIRECTORY.to_owned(),
-            false => search.advice(),
+        let advice = if self.state.syncs.is_slow() {
+            "this node's disk completes no sync; check the disk".to_owned()
+        } else if self.raft.shared.is_outdated.load(Ordering::Relaxed) {
+            OUTDATED_DIRECTORY.to_owned()
+        } else {
+            search.advice()
         };
         match self.raft.view().role {
             Role::Leader => {

@@ -203,8 +203,8 @@ fn of_cluster(raft: &sqlrep_core::Status) -> Vec<Problem> {
                 "read replica"
             };
             all.push(Kind::MemberUnreachable.with(format!(
-                "the {role} {node} at {} doesn't respond; start it, or remove it with sqlrep nodes \
-                 remove",
+                "the {role} {node} at {} doesn't respond; unless it reports a stalled disk, start \
+                 it, or remove it with sqlrep nodes remove",
                 member.peer.raft
             )));
         }
