@@ -84,8 +84,8 @@ impl<'a> Replications<'a> {
                 let (path, pattern) = (entry.database.path.display(), rules.pattern());
                 if !rules.watch {
                     let what = format!(
-                        "{path} has no SQLite database that matches {pattern}; set watch: true to \
-                         wait for one"
+                        "{path} has no SQLite database that matches {pattern} and belongs to no \
+                         other entry; set watch: true to wait for one"
                     );
                     return Err(BackupError::Settings { what });
                 }
