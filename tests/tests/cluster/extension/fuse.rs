@@ -5,6 +5,7 @@ use super::leases::{LEASE, READ, assert_read_misses_no_write};
 use super::mounted::Mounted;
 use super::named;
 use crate::harness::command::{Run, program, run, sqlrep};
+use crate::harness::log::wait_for_log;
 use crate::harness::waiting::until;
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 use serde_json::json;
@@ -53,6 +54,7 @@ impl Daemon {
     }
 
     fn log(&self) -> String {
+        wait_for_log(self.process.id());
         fs::read_to_string(self.path.with_extension("app-log")).unwrap()
     }
 

@@ -5,6 +5,7 @@ use super::mounted::Mounted;
 use super::{directory, named};
 use crate::harness::cluster::Cluster;
 use crate::harness::command::{binary, program, run, sqlrep};
+use crate::harness::log::wait_for_log;
 use crate::harness::waiting::until;
 use rustix::process::{Pid, kill_process};
 use serde_json::json;
@@ -79,6 +80,7 @@ impl Supervisor {
 
     /// Returns what follows `text` in each complete line that has it.
     fn lines(&self, text: &str) -> Vec<String> {
+        wait_for_log(self.process.id());
         let log = fs::read_to_string(&self.log).unwrap();
         let rest = |line: &str| Some(line.strip_suffix('\n')?.split_once(text)?.1.to_owned());
         log.split_inclusive('\n').filter_map(rest).collect()

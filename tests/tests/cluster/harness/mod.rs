@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod command;
 mod exits;
 pub(crate) mod load;
+pub(crate) mod log;
 pub(crate) mod mode;
 pub(crate) mod process;
 pub(crate) mod trap;

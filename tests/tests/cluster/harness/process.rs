@@ -1,11 +1,12 @@
 //! A node under test: a `sqlrep-launcher` process together with its client and its captured log.
 
+use super::log::wait_for_log;
 use crate::harness::aging::{Checkpoints, SMALL_LIMITS};
 use crate::harness::client::Client;
 use crate::harness::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::harness::exits::{self, Watched};
 use crate::harness::mode::mode;
-use crate::harness::waiting::{LIMIT, until};
+use crate::harness::waiting::LIMIT;
 use sqlrep_launcher::{NodeCommand, Process, Signal};
 use std::ffi::OsString;
 use std::ops::Deref;
@@ -110,26 +111,10 @@ impl NodeProcess {
 
     /// Returns everything that the node has logged, across all restarts.
     pub(crate) fn stderr(&self) -> String {
-        if self.is_logging() {
-            until("the node has written its log", || {
-                (!self.is_logging()).then_some(())
-            });
+        if self.process.is_some() {
+            wait_for_log(self.pid());
         }
         std::fs::read_to_string(self.log_path()).unwrap()
-    }
-
-    /// Returns whether the node's logging thread is busy, in which case the log may lack a line
-    /// whose event the test has already seen.
-    fn is_logging(&self) -> bool {
-        if self.process.is_none() {
-            return false;
-        }
-        // The process and its threads can exit at any time.
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid()));
-        threads.into_iter().flatten().flatten().any(|thread| {
-            let status = std::fs::read_to_string(thread.path().join("stat"));
-            status.is_ok_and(|it| it.contains(" (log) R ") || it.contains(" (log) D "))
-        })
     }
 
     /// Returns how often the node has opened its data directory. Requires the log level `info`.
