@@ -71,7 +71,7 @@ jobs:
       matrix:
         suites:
           - lint advisories test sweeps sim-short
-          - long-cluster long-backups long-clients
+          - long-cluster long-backups long-clients long-crates
           - e2e
           - clients console litestream apps dqlite drivers backups django
           - packages

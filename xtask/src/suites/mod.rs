@@ -218,6 +218,13 @@ const SUITES: &[Suite] = &[
         &["crates/connection/src/", "crates/hrana/src/"],
     ])
     .in_ci(3),
+    Suite::new(
+        "long-crates",
+        "SQLREP_TEST_SET=long cargo test --locked --test backup --test embedding --test extension \
+         --test host --test node --test seeds --test statement --test vfs",
+    )
+    .watches(&[&["crates/"]])
+    .in_ci(5),
     Suite::new("clients", "cargo xtask clients")
         .watches(&[HTTP, SERVICE, SQL, &["tests/clients/"]])
         .in_ci(2),
@@ -381,18 +388,30 @@ mod tests {
 
     #[test]
     fn each_long_test_has_a_suite_in_the_commit_gate() {
-        let sets = include_str!("../../../tests/sets.txt").lines();
-        let patterns = Vec::from_iter(sets.filter_map(|line| line.strip_prefix("long ")));
-        assert!(!patterns.is_empty());
-        for pattern in patterns {
-            let topic = pattern.trim().split_inclusive("::").next().unwrap();
+        let mut heading = "";
+        let mut patterns = 0;
+        for line in include_str!("../../../tests/sets.txt").lines() {
+            if let Some(rest) = line.strip_prefix('[') {
+                heading = rest.trim_end_matches(']');
+            }
+            let Some(pattern) = line.strip_prefix("long ") else {
+                continue;
+            };
+            // A suite names a topic of the end-to-end tests, or else a whole test binary.
+            let wanted = match heading {
+                "sqlrep-cli cluster" => pattern.trim().split_inclusive("::").next().unwrap(),
+                _ => heading.split_once(' ').unwrap().1,
+            };
             let runs_it = |suite: &Suite| {
                 suite.minutes.is_some()
                     && suite.command.starts_with("SQLREP_TEST_SET=long ")
-                    && suite.command.split(' ').any(|word| word == topic)
+                    && suite.command.split(' ').any(|word| word == wanted)
+                    && wanted != "cluster"
             };
-            assert!(SUITES.iter().any(runs_it), "{pattern}");
+            assert!(SUITES.iter().any(runs_it), "{heading}: {pattern}");
+            patterns += 1;
         }
+        assert!(patterns > 0);
     }
 
     #[test]
