@@ -146,6 +146,8 @@ const FINDINGS: &[(u64, &str)] = &[
         "a check expected a new node to start on a full disk",
     ),
     (715_549_796_789, "a load was applied twice"),
+    (79, "a leader with a staged load missed that its disk hung"),
+    (100_020, "a stalled follower took entries on an open link"),
 ];
 
 #[test]
