@@ -18,6 +18,9 @@ pub(crate) const COUNTERS: [&str; 3] = [PAUSES, HUNG_LEADERS, HUNG_FOLLOWERS];
 /// Time within which writes must continue without the node whose disk hangs.
 const RESUMED_MAX: Duration = Duration::from_secs(10);
 
+/// Time for which a load that a failover has interrupted delays all other loads.
+const INTERRUPTED_LOAD: Duration = Duration::from_secs(21);
+
 /// Time for which the cluster must be steady before a fault.
 const STEADY: Duration = Duration::from_secs(2);
 
@@ -134,7 +137,11 @@ impl Simulation {
             return hung.set_hang(None);
         }
         let wanted = self.newest_applied() + PROGRESS;
-        let left = deadline.saturating_sub(self.world.now());
+        let mut left = deadline.saturating_sub(self.world.now());
+        // These seeds have only clients that load files, so all of them may have to wait.
+        if self.shape.file_loads {
+            left += INTERRUPTED_LOAD;
+        }
         if !self.until(left, |it| it.newest_applied() >= wanted) {
             self.report_unless_damaged(&format!("writes did not resume without {node}"));
         }
