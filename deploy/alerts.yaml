@@ -1,5 +1,6 @@
 # Prometheus alerting rules. They assume that a job named `sqlrep` scrapes /metrics on every node.
-# Each rule after the first belongs to one of the problems that `sqlrep status` shows.
+# Adjust the limits of the two rules for slow mounts to your application. Each rule after them
+# belongs to one of the problems that `sqlrep status` shows.
 groups:
   - name: sqlrep
     rules:
@@ -8,6 +9,16 @@ groups:
         for: 2m
         annotations:
           summary: "{{ $labels.instance }} is unreachable; losing another node may stop writes"
+      - alert: SqlrepSlowMountCommits
+        expr: histogram_quantile(0.99, rate(sqlrep_mount_commit_seconds_bucket[5m])) > 0.5
+        for: 10m
+        annotations:
+          summary: "1% of the commits on {{ $labels.instance }} take over 0.5 s; check disks and network"
+      - alert: SqlrepLongMountLockWaits
+        expr: histogram_quantile(0.99, rate(sqlrep_mount_lock_wait_seconds_bucket[5m])) > 2.5
+        for: 10m
+        annotations:
+          summary: "writers on {{ $labels.instance }} wait over 2.5 s for the lock; see sqlrep activity"
       - alert: SqlrepTwoClusters
         expr: sqlrep_problem{kind="two_clusters"} == 1
         annotations:
@@ -101,6 +112,16 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} has an unreplicated database by a mount; see /status"
+      - alert: SqlrepMountUnused
+        expr: sqlrep_problem{kind="mount_unused"} == 1
+        for: 5m
+        annotations:
+          summary: "the application on {{ $labels.instance }} hasn't opened its mount; see /status"
+      - alert: SqlrepApplicationStopped
+        expr: sqlrep_problem{kind="application_stopped"} == 1
+        for: 5m
+        annotations:
+          summary: "the application on {{ $labels.instance }} isn't running under sqlrep; start it"
       - alert: SqlrepDatabaseNearLimit
         expr: sqlrep_problem{kind="database_near_limit"} == 1
         for: 5m

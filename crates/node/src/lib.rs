@@ -74,9 +74,9 @@ pub use deprecated::{Entering, Surroundings};
 pub use error::{Failure, NodeError};
 pub use inline::mark_client_thread;
 pub use lineage::Lineage;
-#[doc(hidden)]
-pub use mount::CacheMemory;
 pub use mount::{BoardFile, PageService, PageServiceOptions};
+#[doc(hidden)]
+pub use mount::{CacheMemory, MountRecord};
 #[doc(hidden)]
 pub use node::Ancestry;
 pub use node::Node;

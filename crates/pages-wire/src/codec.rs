@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use crate::chain::{AnyRequest, AnyResponse, Undecided};
 use crate::directory::{self, OpenMode};
-use crate::opening::Opening;
+use crate::opening::{Application, Opening};
 use crate::singleton::{self, Action, Incumbent, Reply, Watch};
 use crate::work::Work;
 use crate::{
@@ -333,6 +333,7 @@ impl Message for Opening {
             },
             Self::Unreplicated { directory, problem } => frame!(out, 15, directory, problem),
             Self::Create => frame!(out, 16),
+            Self::Application(it) => frame!(out, 22, it.path, it.running_ms, it.has_opened),
         }
     }
 
@@ -356,6 +357,11 @@ impl Message for Opening {
                 problem: Field::take(input)?,
             },
             16 => Self::Create,
+            22 => Self::Application(Application {
+                path: Field::take(input)?,
+                running_ms: Field::take(input)?,
+                has_opened: Field::take(input)?,
+            }),
             _ => {
                 return match Request::decode(body)? {
                     Request::Hello(hello) => Ok(Self::Earlier(hello)),

@@ -23,6 +23,23 @@ pub enum Opening {
     /// Creates the mount's database unless it exists, for a file that is about to move in. The
     /// response is an empty status.
     Create,
+    /// Reports the state of a mount's application. The response is the status [`OPENED`] if the
+    /// mount has had a connection since the program started, and otherwise an empty status.
+    Application(Application),
+}
+
+/// The response to [`Opening::Application`] for a program that has opened its mount.
+pub const OPENED: &str = "opened";
+
+/// What a supervisor knows about its program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Application {
+    /// The path that the program is expected to open.
+    pub path: String,
+    /// The time since the program started, if it is running.
+    pub running_ms: Option<u64>,
+    /// Whether an earlier response was [`OPENED`]. A node forgets that when it restarts.
+    pub has_opened: bool,
 }
 
 #[cfg(test)]
@@ -88,6 +105,15 @@ pub(crate) mod tests {
             &[&[15], text, &[0]].concat(),
         );
         check(&Opening::Create, &[16]);
+        let application = Application {
+            path: "a".to_owned(),
+            running_ms: Some(7),
+            has_opened: true,
+        };
+        check(
+            &Opening::Application(application),
+            &[&[22], text, &[1], seven, &[1]].concat(),
+        );
         check(&Reply::Granted(7), &[&[139], seven].concat());
         check(&Reply::Taken("a".to_owned()), &[&[140], text].concat());
         check(&Reply::Ended, &[141]);

@@ -39,6 +39,9 @@ pub struct Mount {
     /// Whether a transaction may begin before the previous commit on this node is durable.
     #[doc(hidden)]
     pub chains: bool,
+    /// The name of the application whose supervisor must report to this mount.
+    #[doc(hidden)]
+    pub application: Option<String>,
 }
 
 impl Mount {
@@ -57,6 +60,7 @@ impl Mount {
             database: None,
             moves_in: false,
             chains: false,
+            application: None,
         }
     }
 

@@ -143,6 +143,8 @@ pub const METRICS: [(&str, &str); 101] = [
 #[rustfmt::skip]
 const ADDED_METRICS: &[(&str, &str)] = &[
     ("mount_chained_commits_total", "Commits with --mount-commits=chained that began before the previous commit was durable"),
+    ("mount_commit_seconds", "Latency of the successful commits through this node's mounts"),
+    ("mount_lock_wait_seconds", "Time for which transactions on this node's mounts waited for the write lock, including those that gave up"),
     ("mount_check_failing", "1 while a mount has lost a file or its database, or its marker belongs to another cluster; /status shows the cause"),
     ("mount_check_failures_total", "Failed checks of this node's mounts"),
     ("mount_check_successes_total", "Successful checks of this node's mounts"),

@@ -13,7 +13,7 @@ use super::state::Mounts;
 use super::{GRACE, stopped};
 use sqlrep_core::{ClusterId, LogIndex};
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, is_undecided};
-use sqlrep_pages_wire::opening::Opening;
+use sqlrep_pages_wire::opening::{OPENED, Opening};
 use sqlrep_pages_wire::work::{STATUS_LINE, Work};
 use sqlrep_pages_wire::{
     CommitKey, Failure, FailureKind, Hello, Level, Message, Request, Response, State, Welcome,
@@ -137,6 +137,12 @@ async fn serve_once(
         Opening::Unreplicated { directory, problem } => {
             node.unreplicated.report(directory, problem)
         }
+        Opening::Application(report) => {
+            let record = mount.options.record.as_ref();
+            if record.is_some_and(|record| record.report(report)) {
+                return Ok(Some(Response::Status(OPENED.to_owned()).into()));
+            }
+        }
         // A database that is being served exists.
         Opening::Create => {}
         Opening::Earlier(_) | Opening::Hello(..) => unreachable!("a greeting opens a connection"),
@@ -184,6 +190,9 @@ impl Connection {
     fn open(mount: Arc<Mount>, hello: Hello, generation: Option<u64>) -> Self {
         let mounts = mount.mounts.clone();
         mounts.node.connections.fetch_add(1, Ordering::Relaxed);
+        if let Some(record) = &mount.options.record {
+            record.add_connection();
+        }
         let client = Arc::new(Client::new(&hello, generation, mounts.peers.node));
         let board = mount.board.filter(|_| hello.wants_slot);
         let slot = board.and_then(|board| Some((board, mounts.reader.boards.take_slot(board)?)));
@@ -326,11 +335,14 @@ impl Connection {
             Request::Commit(commit) => {
                 let written = std::mem::take(&mut self.written);
                 self.check_writable()?;
+                let began = Instant::now();
                 let (mounts, claim) = (&self.mounts, &mut self.claim);
                 let committed = mounts.commit_pages(claim, (commit, written), wait_max);
                 let committed = Box::pin(committed).await;
                 self.release().await;
-                return Ok(Some(committed?));
+                let response = committed?;
+                self.mounts.node.commit_times.observe(began.elapsed());
+                return Ok(Some(response));
             }
             Request::Settle { key, base } => {
                 self.check_writable()?;
@@ -472,7 +484,9 @@ impl Connection {
             !offer && is_outdated(newest) && base.is_some_and(|base| base.index < newest.index);
         let mut follows_chain = false;
         if !is_hopeless && !self.claim.cancel_limit() {
+            let began = Instant::now();
             let granted = self.wait_for_writer(frames).await;
+            mounts.node.lock_waits.observe(began.elapsed());
             if !matches!(granted, Ok(true)) {
                 let released = self.release().await;
                 return granted.map(|_| released);
@@ -563,6 +577,9 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.mounts.node.connections.fetch_sub(1, Ordering::Relaxed);
+        if let Some(record) = &self.mount.options.record {
+            record.remove_connection();
+        }
         if let PinOwner::Slot(board, slot) = self.pin {
             self.mounts.reader.boards.free_slot(board, slot);
         }

@@ -57,6 +57,7 @@ mod holds;
 mod keeper;
 mod leases;
 mod line;
+mod listing;
 mod placement;
 mod reading;
 mod reclaims;
@@ -73,6 +74,7 @@ mod unreplicated;
 mod workers;
 
 pub use boards::BoardFile;
+pub use listing::MountRecord;
 pub use service::PageService;
 pub(crate) use service::{PagesStop, check_mode};
 pub use shared_cache::CacheMemory;

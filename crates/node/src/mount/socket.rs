@@ -2,6 +2,7 @@
 
 use super::boards::{BoardFile, BoardId};
 use super::line::Line;
+use super::listing::MountRecord;
 use super::shared_cache::CacheMemory;
 use super::state::Mounts;
 use std::sync::{Arc, Weak};
@@ -34,6 +35,9 @@ pub struct PageServiceOptions {
     /// The memory that clients map as their shared cache. All sockets of a node must use the same.
     #[doc(hidden)]
     pub cache: Option<Arc<dyn CacheMemory>>,
+    /// The mount's entry in the node's status.
+    #[doc(hidden)]
+    pub record: Option<Arc<MountRecord>>,
 }
 
 impl Default for PageServiceOptions {
@@ -47,6 +51,7 @@ impl Default for PageServiceOptions {
             leases: false,
             chains: false,
             cache: None,
+            record: None,
         }
     }
 }

@@ -5,6 +5,7 @@ use super::boards::Boards;
 use super::fence::Fence;
 use super::holds::HoldService;
 use super::leases::Leases;
+use super::listing::Listing;
 use super::placement::Placement;
 use super::reading::PageReader;
 use super::supervisors::Supervisors;
@@ -17,7 +18,7 @@ use crate::storage::Storage;
 use futures_util::future::BoxFuture;
 use sqlrep_core::{EntryId, NodeId};
 use sqlrep_disk::Disk;
-use sqlrep_env::Lock;
+use sqlrep_env::{Latency, LatencyCounts, Lock};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use tokio::time::{sleep_until, timeout_at};
@@ -40,6 +41,7 @@ pub(crate) struct NodeMounts {
     placement: Placement,
     pub(crate) supervisors: Supervisors,
     pub(crate) unreplicated: Unreplicated,
+    pub(crate) listing: Listing,
     /// The databases that are mounted. All sockets of a database must see the same commits.
     databases: Lock<Vec<Weak<Mounts>>>,
     /// The boards of the databases that are mounted with leases.
@@ -51,6 +53,8 @@ pub(crate) struct NodeMounts {
     pub(super) writers: Arc<()>,
     pub(super) connections: AtomicU64,
     pub(super) commits: AtomicU64,
+    pub(super) commit_times: Latency,
+    pub(super) lock_waits: Latency,
     /// Number of commits that began before their predecessors were durable.
     pub(super) chained_commits: AtomicU64,
     /// Number of reads that needed a round trip although their mount uses leases.
@@ -80,6 +84,7 @@ impl NodeMounts {
             supervisors: Supervisors::new(peers.clone(), storage.clone(), gate.clone()),
             placement: Placement::new(peers.clone(), storage.settings.clone()),
             unreplicated: Unreplicated::default(),
+            listing: Listing::default(),
             gate,
             disk,
             holds: HoldService::new(workers.clone(), storage.settings.clone(), fence),
@@ -92,6 +97,8 @@ impl NodeMounts {
             writers: Arc::default(),
             connections: AtomicU64::new(0),
             commits: AtomicU64::new(0),
+            commit_times: Latency::default(),
+            lock_waits: Latency::default(),
             chained_commits: AtomicU64::new(0),
             lease_misses: Arc::default(),
             writer_timeouts: AtomicU64::new(0),
@@ -178,6 +185,17 @@ impl NodeMounts {
         let free = self.workers.run(move || disk.free_bytes()).await.ok()?;
         free.inspect_err(|error| tracing::warn!(%error, "failed to determine the free disk space"))
             .ok()
+    }
+
+    /// Returns the histograms by name. A node without a mount has none.
+    pub(crate) fn histograms(&self) -> Vec<(&'static str, LatencyCounts)> {
+        if self.is_mounted.get().is_none() {
+            return Vec::new();
+        }
+        vec![
+            ("mount_commit_seconds", self.commit_times.read()),
+            ("mount_lock_wait_seconds", self.lock_waits.read()),
+        ]
     }
 
     /// Returns the metric values by name. A node without a mount has none.

@@ -1,6 +1,6 @@
 //! Finds the database of a mount by its name.
 
-use crate::mount::{Mounts, check_mode};
+use crate::mount::{MountRecord, Mounts, check_mode};
 use crate::service::NodeService;
 use crate::{NodeError, PageService, PageServiceOptions};
 use futures_util::future::BoxFuture;
@@ -54,6 +54,18 @@ impl NamedMounts {
         if let Some(node) = self.service.upgrade() {
             node.extras.mounts.unreplicated.report(directory, problem);
         }
+    }
+
+    /// Adds a mount to the node's status. Returns `None` if the node has stopped.
+    #[must_use]
+    pub fn list(
+        &self,
+        path: String,
+        database: Option<String>,
+        application: Option<String>,
+    ) -> Option<Arc<MountRecord>> {
+        let node = self.service.upgrade()?;
+        Some(node.extras.mounts.listing.add(path, database, application))
     }
 
     /// Looks a database up in the current catalog. The default database needs no leader.

@@ -96,7 +96,10 @@ impl Authorizer {
                 |error| PeerResponse::Changes(Err(error.to_string()))
             }
             PeerRequest::Monitor(
-                MonitorCall::Problems | MonitorCall::LeaderStatus | MonitorCall::Standbys,
+                MonitorCall::Problems
+                | MonitorCall::LeaderStatus
+                | MonitorCall::Standbys
+                | MonitorCall::Mounts,
             ) => return None,
             // The response to `Role` contains this node's credentials. `InDatabase` is unwrapped
             // before it gets here.

@@ -3,7 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 use sqlrep_service::monitor::{
-    Activity, ActivityId, CancelOutcome, Grouping, LeaderStatus, Problem, StatementTotals,
+    Activity, ActivityId, CancelOutcome, Grouping, LeaderStatus, MountStatus, Problem,
+    StatementTotals,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -26,6 +27,7 @@ pub(crate) enum MonitorCall {
     CatchUp,
     Fingerprints,
     Standbys,
+    Mounts,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -40,6 +42,7 @@ pub(crate) enum MonitorResponse {
     Fingerprints([Option<u64>; 2]),
     /// The singleton and the node of each standby, starting with the next in line.
     Standbys(Vec<(String, String)>),
+    Mounts(Vec<MountStatus>),
 }
 
 /// One node's part of an activity. The client's node knows the user and the SQL, and the node that
@@ -77,6 +80,7 @@ mod tests {
     use crate::peer::{PeerRequest, PeerResponse, encode};
     use sqlrep_core::NodeId;
     use sqlrep_service::monitor::{ActivityKind, ProblemKind};
+    use sqlrep_service::monitor::{ApplicationState, ApplicationStatus};
     use std::time::Duration;
 
     /// Checks the encoding specified in `docs/internals/formats.md`.
@@ -122,6 +126,7 @@ mod tests {
             (MonitorCall::CatchUp, &[1, 13, 7]),
             (MonitorCall::Fingerprints, &[1, 13, 8]),
             (MonitorCall::Standbys, &[1, 13, 9]),
+            (MonitorCall::Mounts, &[1, 13, 10]),
             (
                 MonitorCall::GroupedStatistics {
                     by: Grouping::Database,
@@ -134,6 +139,19 @@ mod tests {
         }
         let response = |it| encode(&PeerResponse::Monitor(it));
         assert_eq!(response(MonitorResponse::CaughtUp(true))[..], [1, 10, 5, 1]);
+        let mount = MountStatus {
+            path: "p".to_owned(),
+            database: Some("d".to_owned()),
+            connections: 3,
+            application: Some(ApplicationStatus {
+                name: "a".to_owned(),
+                state: ApplicationState::Stopped,
+            }),
+        };
+        assert_eq!(
+            response(MonitorResponse::Mounts(vec![mount]))[..],
+            [1, 10, 8, 1, 1, b'p', 1, 1, b'd', 3, 1, 1, b'a', 2]
+        );
         let standbys = MonitorResponse::Standbys(vec![("s".to_owned(), "n".to_owned())]);
         assert_eq!(response(standbys)[..], [1, 10, 7, 1, 1, b's', 1, b'n']);
         assert_eq!(

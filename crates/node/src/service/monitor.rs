@@ -10,8 +10,8 @@ use sqlrep_async_impl::async_impl;
 use sqlrep_core::NodeId;
 use sqlrep_service::Admin;
 use sqlrep_service::monitor::{
-    Activity, ActivityId, CancelOutcome, Gathered, Grouping, LeaderStatus, Monitor, Problem,
-    ProblemKind, ProblemSource, StatementTotals,
+    Activity, ActivityId, CancelOutcome, Gathered, Grouping, LeaderStatus, Monitor, MountStatus,
+    Problem, ProblemKind, ProblemSource, StatementTotals,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +83,7 @@ impl NodeService {
             MonitorCall::Standbys => {
                 MonitorResponse::Standbys(self.extras.mounts.leases.standbys())
             }
+            MonitorCall::Mounts => MonitorResponse::Mounts(self.extras.mounts.listing.statuses()),
             MonitorCall::LeaderStatus => self.respond_with_leader_status(),
         }
     }
@@ -222,6 +223,7 @@ impl Monitor for NodeService {
         let mut others = self.problems.of(self, &raft);
         others.extend(self.secrets.problems());
         others.extend(self.extras.mounts.unreplicated.problems());
+        others.extend(self.extras.mounts.listing.problems());
         if raft.leader == Some(raft.node) {
             others.extend(self.near_limit());
         }
@@ -236,6 +238,16 @@ impl Monitor for NodeService {
         let mut gathered = gather.await;
         let rank = |kind: &str| ProblemKind::ALL.iter().position(|it| it.name() == kind);
         (gathered.items).sort_by_key(|(_, problem)| rank(&problem.kind));
+        gathered
+    }
+
+    async fn mounts(&self) -> Gathered<(NodeId, MountStatus)> {
+        let gather = self.gather(MonitorCall::Mounts, |node, response| match response {
+            MonitorResponse::Mounts(all) => Some(all.into_iter().map(|it| (node, it)).collect()),
+            _ => None,
+        });
+        let mut gathered = gather.await;
+        (gathered.items).sort_by_cached_key(|(node, _)| node.to_string());
         gathered
     }
 

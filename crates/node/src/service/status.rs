@@ -108,7 +108,7 @@ impl NodeInfo {
             sqlite: self.sqlite(database),
             settings: database.storage.settings.get().describe(),
             metrics: self.metrics(&own.peers, &status, database, extras),
-            histograms: self.histograms(database),
+            histograms: self.histograms(database, extras),
             started_unix_ms: self.started_wall.0,
             uptime: self.clock.now().since(self.started),
             directory_path: self.directory_path.clone(),
@@ -264,19 +264,23 @@ impl NodeInfo {
         Ok(())
     }
 
-    fn histograms(&self, database: &DatabaseService) -> BTreeMap<String, Histogram> {
-        BTreeMap::from(
-            [
-                ("write_seconds", database.writes.latency.read()),
-                ("query_seconds", database.queries.latency.read()),
-                ("log_sync_seconds", self.log.sync_times()),
-                (
-                    "checkpoint_seconds",
-                    database.storage.replica.checkpoint_times(),
-                ),
-            ]
-            .map(|(name, read)| (name.to_owned(), histogram(read))),
-        )
+    fn histograms(
+        &self,
+        database: &DatabaseService,
+        extras: &Extras,
+    ) -> BTreeMap<String, Histogram> {
+        let common = [
+            ("write_seconds", database.writes.latency.read()),
+            ("query_seconds", database.queries.latency.read()),
+            ("log_sync_seconds", self.log.sync_times()),
+            (
+                "checkpoint_seconds",
+                database.storage.replica.checkpoint_times(),
+            ),
+        ];
+        let all = common.into_iter().chain(extras.mounts.histograms());
+        all.map(|(name, read)| (name.to_owned(), histogram(read)))
+            .collect()
     }
 }
 

@@ -164,6 +164,12 @@ impl Mounts {
             options.leases = mount.leases;
             options.chains = mount.chains;
             let source = node.named_mounts().map_err(|error| mount.error(error))?;
+            let listed = match mount.is_directory() {
+                true => files.marker_path().with_file_name(""),
+                false => files.marker_path().to_owned(),
+            };
+            let listed = listed.display().to_string();
+            options.record = source.list(listed, mount.database.clone(), mount.application.clone());
             let listener = UnixListener::from_std(listener).map_err(failed)?;
             let (sender, sockets) = mpsc::channel(1);
             let marker = WatchedMarker::new(mount, files.clone(), node, sender)?;

@@ -347,7 +347,14 @@ fn replace_with_marker(mount: &Mount, to: &Path) -> Result<(), Box<dyn Error>> {
     marker.as_file().sync_all()?;
     // An interrupted move may have got this far.
     if !is_same_file(from, to) {
-        fs::hard_link(from, to).map_err(at(to))?;
+        fs::hard_link(from, to).map_err(|error| match error.kind() {
+            // Linux links another user's file only for those who may write to it.
+            ErrorKind::PermissionDenied => format!(
+                "{}; the node's user must own the file and be able to write to its directory",
+                at(to)(error)
+            ),
+            _ => at(to)(error).to_string(),
+        })?;
     }
     sync_parent(to)?;
     marker.persist(from)?;

@@ -45,6 +45,40 @@ pub struct SingletonStatus {
     pub standbys: Option<Vec<String>>,
 }
 
+/// One mount of a node. The names are keys of `/v1/mounts`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountStatus {
+    /// The path of the marker, or of the mounted directory.
+    pub path: String,
+    /// Its database, unless that is the default one or the mount is a directory.
+    pub database: Option<String>,
+    /// Number of open connections.
+    pub connections: u64,
+    /// The application that the mount was set up for, if any.
+    pub application: Option<ApplicationStatus>,
+}
+
+/// The application of a mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplicationStatus {
+    /// The value of `--mount-application`.
+    pub name: String,
+    /// Its state on the mount's machine.
+    pub state: ApplicationState,
+}
+
+/// The state of an application on one machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ApplicationState {
+    /// Its supervisor runs the program.
+    Running,
+    /// Its supervisor stands by, or waits for the database.
+    Waiting,
+    /// It has no supervisor.
+    Stopped,
+}
+
 /// Identifies a running statement or an open transaction in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ActivityId(u64);
@@ -205,6 +239,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the problems of all members.
     async fn problems(&self) -> Gathered<(NodeId, Problem)>;
+
+    /// Returns the mounts of all members.
+    async fn mounts(&self) -> Gathered<(NodeId, MountStatus)>;
 
     /// Asks the leader for its state. The error is shown to an operator.
     async fn leader_status(&self) -> Result<LeaderStatus, String>;

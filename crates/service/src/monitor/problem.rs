@@ -51,6 +51,8 @@ kinds! {
     BackupKeysDiffer = "backup_keys_differ",
     MountLost = "mount_lost",
     UnreplicatedFile = "unreplicated_file",
+    MountUnused = "mount_unused",
+    ApplicationStopped = "application_stopped",
     DatabaseNearLimit = "database_near_limit",
     KeyTableNearLimit = "key_table_near_limit",
     MirrorFailing = "mirror_failing",
@@ -123,7 +125,8 @@ mod tests {
             assert!(alerts.contains(&rule), "{kind} has no alert rule");
             assert!(page.contains(&format!("| `{kind}` |")), "{kind}");
         }
-        // Only Prometheus can see that a node doesn't respond at all.
-        assert_eq!(alerts.matches("expr:").count(), ProblemKind::ALL.len() + 1);
+        // Only Prometheus can see that a node doesn't respond at all. The two limits for the
+        // latency of mounts depend on the application, so operators must be able to edit them.
+        assert_eq!(alerts.matches("expr:").count(), ProblemKind::ALL.len() + 3);
     }
 }

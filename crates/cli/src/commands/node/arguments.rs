@@ -138,6 +138,11 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MOUNT_COMMITS", value_name = "HOW", help_heading = MOUNTS)]
     pub(crate) mount_commits: Option<Commits>,
 
+    /// Name of the application that `sqlrep init --service` has set up. The node reports a problem
+    /// unless it runs under sqlrep on this machine, and opens its mounts. Default: none
+    #[arg(long, env = "SQLREP_MOUNT_APPLICATION", value_name = "NAME", help_heading = MOUNTS)]
+    pub(crate) mount_application: Option<String>,
+
     /// Permissions of a mount's files: 0660 gives the group of their directory access to the
     /// database, and 0666 everyone who can enter that directory. Default: 0600; only the node's
     /// user

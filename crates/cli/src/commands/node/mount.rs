@@ -55,12 +55,17 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
         }
         mount
     };
-    let writable = arguments.mount.iter().map(|path| mount(path, false));
+    let writable = arguments.mount.iter().map(|path| {
+        let mut mount = mount(path, false);
+        mount.application.clone_from(&arguments.mount_application);
+        mount
+    });
     let read_only = arguments.mount_read_only.iter();
     let read_only = read_only.map(|path| mount(path, true));
     let named = |(named, read_only): (&NamedPath, bool)| {
         let mut mount = mount(&named.path, read_only);
         mount.database = Some(named.name.clone()).filter(|name| name != DEFAULT_DATABASE);
+        mount.application = arguments.mount_application.clone().filter(|_| !read_only);
         mount.moves_in = arguments.init_from.iter().any(|file| named.takes(file));
         mount
     };
