@@ -294,7 +294,8 @@ async function clusterIsShown({ page }) {
   assert.equal(await page.locator("#members tbody tr").count(), 3);
   assert.doesNotMatch(await page.locator("#members").innerText(), /unknown/);
   assert.match(await page.locator("#backups").innerText(), /Continuous backup\s+not configured/);
-  await page.waitForFunction(() => document.querySelectorAll("#charts path").length === 6);
+  await page.waitForFunction(() => document.querySelectorAll("#charts path").length === 8);
+  assert.equal(await page.locator("#cluster-data h2").first().innerText(), "Activity of this node");
   const labels = await page.locator("#charts svg").last().locator("text").allTextContents();
   assert.ok(labels[0] === "0" && labels.includes("now") && labels.length > 5, String(labels));
 
@@ -302,16 +303,52 @@ async function clusterIsShown({ page }) {
     const json = await (await route.fetch()).json();
     json.sqlrep.leader.tasks = {
       auto_vacuum: { successes: 0, failures: 2, succeeded_unix_ms: null, failing: MARKUP },
+      auto_optimize: { successes: 1, failures: 0, succeeded_unix_ms: 1, failing: null },
     };
     await route.fulfill({ json });
   });
   await page.locator("#backups").getByText(MARKUP).waitFor();
+  assert.match(await page.locator("#healthy-tasks").innerText(), /PRAGMA optimize: OK/);
+  assert.doesNotMatch(await page.locator("#backups").innerText(), /optimize/);
   await page.unrouteAll({ behavior: "wait" });
 
   const body = JSON.stringify([`INSERT INTO "${MARKUP.replaceAll('"', "")}" VALUES (1)`]);
   await fetch(`http://${clusterAddress}/db/execute?queue`, { method: "POST", body });
   await page.getByRole("link", { name: "Cluster 1 problem" }).waitFor();
   assert.match(await page.locator("#warnings").innerText(), /a queued write failed/);
+}
+
+/** @param {User} user */
+async function mountsAreShown({ page }) {
+  assert.equal(
+    await page
+      .locator("#mounts")
+      .getByRole("cell", { name: /\d\.db$/ })
+      .count(),
+    3,
+  );
+  await page.getByRole("img", { name: "Lock wait on mounts" }).waitFor();
+  const application = { name: MARKUP, state: "running" };
+  const mounts = [{ node: "1", path: "/a.db", database: null, connections: 7, application }];
+  await page.route(/\/v1\/mounts$/, (route) => route.fulfill({ json: { mounts } }));
+  await page.getByRole("row", { name: `1 /a.db 7 ${MARKUP} is running` }).waitFor();
+  assert.equal(await page.getByRole("cell", { name: "none reported" }).count(), 2);
+  await page.unrouteAll({ behavior: "wait" });
+}
+
+/** @param {User} user */
+async function aLostNodeLeadsToTheOthers({ page }) {
+  // The browser would log a refused connection as an error of the page.
+  await page.route(/\/status\?leader$/, (route) => route.fulfill({ body: "" }));
+  const notice = page.locator("#outdated");
+  await notice.getByText("The data on this page is old").waitFor();
+  assert.equal(await page.locator("#cluster-data.outdated #members tbody tr").count(), 3);
+  assert.equal(await notice.getByRole("link").count(), 2);
+  const other = String(await notice.getByRole("link").first().getAttribute("href"));
+  assert.ok(other.endsWith("/console/#cluster") && !other.includes(clusterAddress), other);
+  assert.equal((await fetch(other)).status, 200);
+  await page.unrouteAll({ behavior: "wait" });
+  await notice.waitFor({ state: "hidden" });
 }
 
 /** @param {User} user */
@@ -354,6 +391,8 @@ async function pageSuitsKeyboardsAndPhones({ page, browse, cells }) {
   await assertFits();
   await page.keyboard.press("/");
   await page.keyboard.type("odd");
+  // The list of tables may arrive after that of the members.
+  await page.locator("#schema a").first().waitFor();
   assert.equal((await browse(() => page.keyboard.press("Enter"))).length, 100);
   await assertFits();
   await cells("SELECT * FROM fruits; SELECT printf('%.500c', 'x')");
@@ -445,6 +484,8 @@ try {
   await plansAreTrees(user);
   await queriesCanBeCanceled(user);
   await clusterIsShown(user);
+  await mountsAreShown(user);
+  await aLostNodeLeadsToTheOthers(user);
   await pageSuitsKeyboardsAndPhones(user);
   await user.page.close();
   await permissionsAreRespected();

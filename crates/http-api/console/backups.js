@@ -13,6 +13,7 @@ const TASK_TITLES = {
   backup_snapshot: "Backup snapshots",
   backup_compaction: "Backup compaction",
   backup_retention: "Backup retention",
+  mount_check: "Check of the mounts",
 };
 
 /** @param {number | null} unixMs */
@@ -69,20 +70,25 @@ export function render({ sqlrep }) {
     };
     cards.push(card("Continuous backup", { failing: backup.failing, state }, facts));
   }
-  if (full === null) {
-    cards.push(unconfigured("Scheduled full backups", "--auto-backup"));
-  } else {
+  if (full !== null) {
     const facts = { Destination: full.destination, "Last upload": formatTime(full.stored_unix_ms) };
     cards.push(card("Scheduled full backups", scheduled(full.failing, full.stored_unix_ms), facts));
   }
+  const healthy = [];
   for (const [name, task] of Object.entries(tasks)) {
     if (name === "auto_backup") continue;
+    const title = TASK_TITLES[name] ?? name;
+    const condition = scheduled(task.failing, task.succeeded_unix_ms);
+    if (task.failing === null) {
+      healthy.push(`${title}: ${condition.state}`);
+      continue;
+    }
     const facts = {
       "Last success": formatTime(task.succeeded_unix_ms),
       Runs: `${task.successes} succeeded, ${task.failures} failed`,
     };
-    const condition = scheduled(task.failing, task.succeeded_unix_ms);
-    cards.push(card(TASK_TITLES[name] ?? name, condition, facts));
+    cards.push(card(title, condition, facts));
   }
+  at("healthy-tasks", HTMLParagraphElement).textContent = healthy.join(" · ");
   at("backups", HTMLDivElement).replaceChildren(...cards);
 }

@@ -17,37 +17,66 @@ const [WIDTH, HEIGHT, LEFT, RIGHT, TOP, BOTTOM] = [340, 140, 46, 324, 10, 118];
 /** @typedef {(now: Metrics, before: Metrics, seconds: number) => number} Measure */
 
 /**
- * Returns a function that computes a counter's increase per second.
- * @param {string} name
- * @returns {Measure}
+ * Returns the total increase of some counters between two samples.
+ * @param {string[]} names
+ * @param {Metrics} now
+ * @param {Metrics} before
  */
-const rate = (name) => (now, before, seconds) =>
-  ((now.get(name) ?? 0) - (before.get(name) ?? 0)) / seconds;
+const increase = (names, now, before) =>
+  names.reduce((sum, name) => sum + (now.get(name) ?? 0) - (before.get(name) ?? 0), 0);
 
 /**
- * Returns a function that computes a histogram's mean between two samples, in milliseconds.
- * @param {string} name
+ * Returns a function that computes the increase of some counters per second.
+ * @param {string[]} names
  * @returns {Measure}
  */
-const mean = (name) => (now, before) => {
-  const increase = (/** @type {string} */ part) =>
-    (now.get(`${name}_${part}`) ?? 0) - (before.get(`${name}_${part}`) ?? 0);
-  const count = increase("count");
-  return count > 0 ? (increase("sum") / count) * 1000 : 0;
-};
+function rate(...names) {
+  return (now, before, seconds) => increase(names, now, before) / seconds;
+}
 
-/** @type {{ title: string, unit: string, value: Measure }[]} */
+/**
+ * Returns a function that computes the mean of some histograms between two samples, in
+ * milliseconds.
+ * @param {string[]} names
+ * @returns {Measure}
+ */
+function mean(...names) {
+  const counts = names.map((name) => `${name}_count`);
+  const sums = names.map((name) => `${name}_sum`);
+  return (now, before) => {
+    const count = increase(counts, now, before);
+    return count > 0 ? (increase(sums, now, before) / count) * 1000 : 0;
+  };
+}
+
+/**
+ * A chart with `needs` is shown only by a node that has that metric. Applications on a mount read
+ * without the node, so only the queries of other clients are counted.
+ * @type {{ title: string, unit: string, value: Measure, needs?: string }[]}
+ */
 const CHARTS = [
-  { title: "Writes", unit: "per second", value: rate("write_seconds_count") },
-  { title: "Reads", unit: "per second", value: rate("query_seconds_count") },
-  { title: "Write latency", unit: "ms", value: mean("write_seconds") },
-  { title: "Read latency", unit: "ms", value: mean("query_seconds") },
-  { title: "Log sync latency", unit: "ms", value: mean("log_sync_seconds") },
   {
-    title: "Database and log size",
-    unit: "MB",
-    value: (now) => ((now.get("databases_bytes") ?? 0) + (now.get("raft_log_bytes") ?? 0)) / 1e6,
+    title: "Writes",
+    unit: "per second",
+    value: rate("write_seconds_count", "mount_commits_total"),
   },
+  { title: "Write latency", unit: "ms", value: mean("write_seconds", "mount_commit_seconds") },
+  {
+    title: "Lock wait on mounts",
+    unit: "ms",
+    value: mean("mount_lock_wait_seconds"),
+    needs: "mount_connections",
+  },
+  {
+    title: "Connections to mounts",
+    unit: "open",
+    value: (now) => now.get("mount_connections") ?? 0,
+    needs: "mount_connections",
+  },
+  { title: "Reads without a mount", unit: "per second", value: rate("query_seconds_count") },
+  { title: "Latency of those reads", unit: "ms", value: mean("query_seconds") },
+  { title: "Log sync latency", unit: "ms", value: mean("log_sync_seconds") },
+  { title: "Database size", unit: "MB", value: (now) => (now.get("databases_bytes") ?? 0) / 1e6 },
 ];
 
 const NUMBER = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
@@ -106,7 +135,7 @@ function draw(samples, now) {
  * Creates a line chart that also shows its latest value.
  * @param {(typeof CHARTS)[number]} definition
  */
-function chart({ title, unit, value: measure }) {
+function chart({ title, unit, value: measure, needs }) {
   const label = `${title} (${unit}) over time`;
   const svg = shape("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": label });
   svg.append(...draw([], 0));
@@ -114,8 +143,14 @@ function chart({ title, unit, value: measure }) {
   const caption = element("figcaption", [title, element("span", [latest, ` ${unit}`])]);
   /** @type {{ time: number, value: number }[]} */
   let samples = [];
+  const figure = element("figure", [caption, svg]);
+  figure.hidden = needs !== undefined;
   return {
-    figure: element("figure", [caption, svg]),
+    figure,
+    /** @param {Metrics} metrics */
+    reveal(metrics) {
+      figure.hidden = needs !== undefined && !metrics.has(needs);
+    },
     /**
      * @param {{ metrics: Metrics, time: number }} now
      * @param {{ metrics: Metrics, time: number }} before
@@ -141,6 +176,7 @@ export function init() {
 
 export async function update() {
   const now = { metrics: await metrics(), time: performance.now() / 1000 };
+  for (const { reveal } of charts) reveal(now.metrics);
   if (before !== undefined) {
     // A rate over a very short time would be mostly noise.
     if (now.time - before.time < 1) return;

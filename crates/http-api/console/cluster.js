@@ -3,7 +3,7 @@
 
 import * as backups from "./backups.js";
 import * as charts from "./charts.js";
-import { DATABASE, members, PermissionError, problems, status } from "./node.js";
+import { consoleAt, DATABASE, members, mounts, PermissionError, problems, status } from "./node.js";
 import { at, element, errorMessage, errorNotice, plural, table } from "./page.js";
 
 const POLL_INTERVAL_MS = 2000;
@@ -37,6 +37,40 @@ function renderMembers(all, { store, sqlrep }) {
   at("members", HTMLDivElement).replaceChildren(table(titles, rows));
 }
 
+/**
+ * Returns the application of a mount, or else the singletons that run on its node.
+ * @param {import("./node.js").Mount} mount
+ * @param {import("./node.js").Status} own
+ */
+function application({ application, node }, { sqlrep }) {
+  if (application === null) {
+    const singletons = Object.entries(sqlrep.leader?.singletons ?? {});
+    const here = singletons.filter(([, it]) => it.running && it.node === node);
+    return here.map(([name]) => `${name} is running`).join(", ");
+  }
+  const { name, state } = application;
+  if (state === "running") return element("span", `${name} is running`, "badge good");
+  if (state === "waiting") return element("span", `${name} is standing by`, "badge");
+  return element("span", `${name} is stopped`, "badge bad");
+}
+
+/**
+ * A member without a mount gets a row too, because an application there would write locally.
+ * @param {import("./node.js").Mount[]} all
+ * @param {import("./node.js").Member[]} nodes
+ * @param {import("./node.js").Status} own
+ */
+function renderMounts(all, nodes, own) {
+  at("mounts-panel", HTMLDivElement).hidden = all.length === 0;
+  const rows = nodes.flatMap(({ id, reachable }) => {
+    const listed = all.filter((mount) => mount.node === id);
+    if (listed.length === 0) return [[id, reachable ? "none reported" : "unknown", "", ""]];
+    return listed.map((it) => [id, it.path, String(it.connections), application(it, own)]);
+  });
+  const titles = ["Node", "Mount", "Connections", "Application"];
+  at("mounts", HTMLDivElement).replaceChildren(table(titles, rows));
+}
+
 /** @param {import("./node.js").Status} own */
 function renderSummary({ node, store, sqlrep }) {
   const facts = [
@@ -60,6 +94,38 @@ function renderProblems(all) {
 /** Set after a request was denied. Repeating it would make the browser ask for a password again. */
 let isDenied = false;
 
+/**
+ * The last successful update, and the other members at that time.
+ * @type {{ time: Date, others: import("./node.js").Member[] } | undefined}
+ */
+let last;
+
+/**
+ * Marks the data as old after an error, and offers the other nodes.
+ * @param {unknown} [error]
+ */
+function renderOutdated(error) {
+  const notice = at("outdated", HTMLParagraphElement);
+  notice.hidden = error === undefined;
+  for (const id of ["warnings", "cluster-data"]) {
+    at(id, HTMLDivElement).classList.toggle("outdated", error !== undefined);
+  }
+  if (error === undefined || last === undefined) return;
+  const links = last.others.flatMap(({ id, api_addr }) => {
+    const url = consoleAt(api_addr ?? "");
+    if (url === undefined) return [];
+    const link = element("a", `node ${id}`);
+    link.href = url.href;
+    return [link];
+  });
+  notice.replaceChildren(
+    `This node doesn't respond (${errorMessage(error)}). `,
+    `The data on this page is old: it dates from ${last.time.toLocaleTimeString()}. `,
+    links.length > 0 ? "Open the console of " : "",
+    ...links,
+  );
+}
+
 export async function update() {
   if (isDenied) return;
   try {
@@ -68,12 +134,24 @@ export async function update() {
     backups.render(own);
     await charts.update();
     renderProblems(await problems());
-    if (!at("cluster-view", HTMLElement).hidden) renderMembers(await members(), own);
+    let others = last?.others;
+    if (others === undefined || !at("cluster-view", HTMLElement).hidden) {
+      const [nodes, mounted] = await Promise.all([members(), mounts()]);
+      renderMembers(nodes, own);
+      renderMounts(mounted, nodes, own);
+      others = nodes.filter((member) => member.id !== own.store.node_id);
+    }
+    last = { time: new Date(), others };
+    renderOutdated();
   } catch (error) {
     isDenied = error instanceof PermissionError;
     const problem = `no status: ${errorMessage(error)}`;
     at("where", HTMLParagraphElement).textContent = isDenied ? "" : problem;
-    at("warnings", HTMLDivElement).replaceChildren(errorNotice(error));
+    if (isDenied || last === undefined) {
+      at("warnings", HTMLDivElement).replaceChildren(errorNotice(error));
+    } else {
+      renderOutdated(error);
+    }
   }
 }
 

@@ -11,13 +11,16 @@
  * @typedef {{ successes: number, failures: number, succeeded_unix_ms: number | null,
  *   failing: string | null }} Task
  * @typedef {{ node: string, kind: string, message: string }} Problem
+ * @typedef {{ node: string, path: string, database: string | null, connections: number,
+ *   application: { name: string, state: string } | null }} Mount
  * @typedef {{ id: string, node: string, kind: string, user: string | null, client: string,
  *   age_ms: number, idle: boolean, holds_writer: boolean, database: string | null,
  *   sql: string }} Activity
  * @typedef {{ sql: string, calls: number, errors: number, rows: number, total_ms: number,
  *   max_ms: number, database: string | null }} Totals
  * @typedef {{ positions: Record<string, number>, auto_backup: AutoBackup | null,
- *   tasks: Record<string, Task> }} Duties
+ *   tasks: Record<string, Task>,
+ *   singletons?: Record<string, { node: string, running: boolean }> }} Duties
  * @typedef {object} Status
  * @property {{ uptime: string }} node
  * @property {{ node_id: string, db_applied_index: number, leader: { node_id: string },
@@ -37,6 +40,27 @@ export const DATABASE = decodeURIComponent(PREFIX.slice("/dbs/".length));
  */
 export function urlOf(path) {
   return new URL(PREFIX + path, location.origin);
+}
+
+/**
+ * Returns the URL of this page on another node.
+ * @param {string} address
+ */
+export function consoleAt(address) {
+  const url = URL.canParse(address) ? new URL(address) : undefined;
+  if (url?.protocol !== "http:" && url?.protocol !== "https:") return undefined;
+  return new URL(`${PREFIX}/console/${location.hash}`, url);
+}
+
+/** A machine that has lost power never resets its connections, so a poll needs a time limit. */
+const POLL_TIMEOUT_MS = 10_000;
+
+/**
+ * Requests a part of the cluster's status.
+ * @param {string} path
+ */
+function poll(path) {
+  return request(path, "status", { signal: AbortSignal.timeout(POLL_TIMEOUT_MS) });
 }
 
 /** The user lacks the permission for a request. */
@@ -74,17 +98,22 @@ export async function databaseNames() {
 
 /** @returns {Promise<Member[]>} */
 export async function members() {
-  return JSON.parse(await request("/nodes?ver=2&nonvoters&timeout=2s", "status")).nodes;
+  return JSON.parse(await poll("/nodes?ver=2&nonvoters&timeout=2s")).nodes;
 }
 
 /** @returns {Promise<Status>} */
 export async function status() {
-  return JSON.parse(await request("/status?leader", "status"));
+  return JSON.parse(await poll("/status?leader"));
 }
 
 /** @returns {Promise<Problem[]>} */
 export async function problems() {
-  return JSON.parse(await request("/v1/problems", "status")).problems;
+  return JSON.parse(await poll("/v1/problems")).problems;
+}
+
+/** @returns {Promise<Mount[]>} */
+export async function mounts() {
+  return JSON.parse(await poll("/v1/mounts")).mounts;
 }
 
 /** @returns {Promise<{ activity: Activity[], missing: { node: string, error: string }[] }>} */
@@ -114,7 +143,7 @@ export async function cancel(id) {
 export async function metrics() {
   /** @type {Map<string, number>} */
   const found = new Map();
-  for (const line of (await request("/metrics", "status")).split("\n")) {
+  for (const line of (await poll("/metrics")).split("\n")) {
     const [name, value] = line.split(" ");
     if (name?.startsWith("sqlrep_")) found.set(name.slice("sqlrep_".length), Number(value));
   }
