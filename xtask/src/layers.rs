@@ -65,6 +65,7 @@ const RESTRICTED: [(&str, &[&str]); 4] = [
             "env",
             "disk",
             "launcher",
+            "fuse",
             "user-file",
             "backup",
             "server",

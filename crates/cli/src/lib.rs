@@ -116,6 +116,10 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),
         Command::Completions { shell } => package_files::completions(Program::command(), shell),
+        Command::Version => {
+            output::terminal::print_result(Ok::<_, String>(Program::command().render_version()))
+        }
+        Command::FuseHelper { local_dir } => mount::run_helper(&local_dir),
         Command::PackageFiles { share } => {
             package_files::run(usage::configure(help::complete(Program::command())), &share)
         }

@@ -7,7 +7,7 @@
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use sqlrep_pages_wire::opening::Opening;
+use sqlrep_pages_wire::opening::{Application, OPENED, Opening};
 use sqlrep_pages_wire::singleton::{Reply, Request};
 use sqlrep_pages_wire::{FailureKind, Marker, Response, commit_time};
 
@@ -53,6 +53,14 @@ pub fn notify(marker: Marker, request: &Opening) -> Result<()> {
     match Client::new(marker, 0).call_once(request)? {
         Response::Failed(it) if it.kind != FailureKind::Incompatible => Err(it.into()),
         _ => Ok(()),
+    }
+}
+
+/// Makes one attempt at a supervisor's report. Returns whether its program has opened the mount.
+pub fn report_application(marker: Marker, report: Application) -> Result<bool> {
+    match Client::new(marker, 0).call_once(&Opening::Application(report))? {
+        Response::Failed(failure) => Err(failure.into()),
+        response => Ok(matches!(response, Response::Status(text) if text == OPENED)),
     }
 }
 

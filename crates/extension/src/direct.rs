@@ -17,10 +17,11 @@ use crate::snapshot::Snapshot;
 use crate::{markers, sleep};
 
 pub use crate::control::{
-    check_served, create_database, denied, import, notify, send_request, supervise,
+    check_served, create_database, denied, import, notify, report_application, send_request,
+    supervise,
 };
 #[cfg(target_os = "linux")]
-pub use crate::ffi::child::{DescriptorLimits, kill_group_on_close};
+pub use crate::ffi::child::{DescriptorLimits, kill_group_on_close, run_unprivileged};
 #[cfg(target_os = "linux")]
 pub use crate::ffi::os::kill_with_parent;
 pub use crate::scratch::Scratch;

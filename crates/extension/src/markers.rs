@@ -37,16 +37,43 @@ pub(crate) fn remember_listed() {
 /// Resolves symbolic links in as much of `path` as exists.
 fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    fs::canonicalize(&path).unwrap_or_else(|_| match (path.parent(), path.file_name()) {
-        (Some(directory), Some(name)) => resolve(directory).join(name),
-        _ => path.clone(),
-    })
+    let error = match fs::canonicalize(&path) {
+        Ok(resolved) => return resolved,
+        Err(error) => error,
+    };
+    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
+        return path;
+    };
+    match fs::read_link(&path) {
+        // SQLite would create the target. A loop of links has another error.
+        Ok(target) if error.kind() == io::ErrorKind::NotFound => resolve(&directory.join(target)),
+        _ => resolve(directory).join(name),
+    }
 }
 
 pub(crate) fn is_listed(path: &Path) -> bool {
     let now = listed_now();
     let mut listed = LISTED_AT_LOAD.get().into_iter().flatten().chain(&now);
     listed.any(|entry| resolve(entry) == resolve(path))
+}
+
+/// Returns whether a path that was listed when the library was loaded has this file name. It
+/// neither allocates nor locks.
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+pub(crate) fn is_listed_name(name: &OsStr) -> bool {
+    let mut listed = LISTED_AT_LOAD.get().into_iter().flatten();
+    listed.any(|entry| entry.file_name() == Some(name))
+}
+
+/// Returns the target of `path` if that is a link which the variable listed when the library was
+/// loaded. Such a link stands for its marker.
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+pub(crate) fn follow_listed(path: &Path) -> Option<PathBuf> {
+    let target = fs::read_link(path).ok()?;
+    let is_same = |entry: &PathBuf| {
+        entry.file_name() == path.file_name() && fs::read_link(entry).is_ok_and(|it| it == target)
+    };
+    (LISTED_AT_LOAD.get()?.iter().any(is_same)).then(|| resolve(path))
 }
 
 /// Returns why `path` must not be opened as an ordinary database, if there is a reason. If a volume
@@ -212,6 +239,16 @@ pub(crate) fn is_journal(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_to_a_missing_marker_resolves_to_that_marker() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().canonicalize().unwrap().join(name);
+        std::os::unix::fs::symlink("marker", path("link")).unwrap();
+        assert_eq!(resolve(&path("link")), path("marker"));
+        std::os::unix::fs::symlink("loop", path("loop")).unwrap();
+        assert_eq!(resolve(&path("loop")), path("loop"));
+    }
 
     #[test]
     fn a_closed_file_is_forgotten_only_in_a_mounted_directory() {

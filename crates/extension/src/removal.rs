@@ -48,6 +48,8 @@ fn rejected<T>(why: &str) -> Result<T> {
 
 /// Returns whether `path` is the marker of a mount. Any other file there may be moved away.
 fn is_marker(path: &Path) -> bool {
+    let target = markers::follow_listed(path);
+    let path = target.as_deref().unwrap_or(path);
     let fits = |file: fs::Metadata| file.is_file() && file.len() < MARKER_BYTES_MAX as u64;
     Marker::guard_path(path).exists()
         && fs::symlink_metadata(path).is_ok_and(fits)

@@ -22,10 +22,13 @@
     reason = "this crate runs next to the application, never in the simulation"
 )]
 
+mod attachment;
 mod attributes;
 mod dispatch;
 mod error;
 mod filesystem;
+#[doc(hidden)]
+pub mod helper;
 mod index;
 mod mount;
 mod move_in;
@@ -33,7 +36,6 @@ mod names;
 mod neighbors;
 mod open_views;
 mod opener;
-mod original;
 mod owner;
 mod place;
 mod probe;
@@ -41,6 +43,9 @@ mod sizes;
 mod view;
 mod volume;
 
-#[doc(hidden)]
-pub use place::{has_daemon, linked_database};
 pub use {error::MountError, mount::Mount};
+#[doc(hidden)]
+pub use {
+    mount::MountOptions,
+    place::{has_daemon, link_target, linked_database},
+};

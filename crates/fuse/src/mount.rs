@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::{fs, io};
 
-use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use fuser::{Config, SessionACL};
 use sqlrep_extension::direct::{Connection, create_database, greet, read_marker};
 use sqlrep_pages_wire::{BeginMode, Marker, Welcome};
 use sqlrep_user_file::UserFile;
 
+use crate::attachment::{self, Attachment};
 use crate::attributes::Access;
 use crate::dispatch::THREADS;
 use crate::error::MountError;
@@ -26,11 +27,25 @@ use crate::view::Shared;
 use crate::volume::Volume;
 
 /// A mounted file system, which serves one cluster. The process must not open the database itself.
+/// Dropping it detaches the file system, whose open connections work until the process exits.
 pub struct Mount {
-    unmounter: SessionUnmounter,
+    _attachment: Attachment,
     session: JoinHandle<io::Result<()>>,
     place: Place,
     shared: Arc<Shared>,
+}
+
+/// The options that all mounts of a daemon share.
+#[derive(Default)]
+pub struct MountOptions {
+    /// Whether commits are rejected until [`Mount::set_generation`].
+    pub is_singleton: bool,
+    /// The place of the daemon's own files, if they must not be next to the application's paths.
+    pub local_directory: Option<PathBuf>,
+    /// The socket of the [helper](crate::helper) for `local_directory`.
+    pub helper: Option<PathBuf>,
+    /// The user and group that own the files, if the daemon runs as root.
+    pub owner: Option<(u32, u32)>,
 }
 
 /// What must be done for every mount of the process before the first one opens `/dev/fuse`.
@@ -41,7 +56,7 @@ struct Prepared {
 }
 
 impl Prepared {
-    fn new(marker: &Path, path: &Path) -> Result<Self, MountError> {
+    fn new(marker: &Path, path: &Path, options: &MountOptions) -> Result<Self, MountError> {
         let marker = read_marker(marker).map_err(|cause| MountError::Marker {
             path: marker.to_owned(),
             cause,
@@ -51,7 +66,10 @@ impl Prepared {
                 "--mount-begin=immediate has no effect here, because FUSE doesn't see BEGIN"
             );
         }
-        let place = Place::claim(path)?;
+        let place = Place::claim(path, options.local_directory.as_deref())?;
+        if options.helper.is_none() {
+            attachment::prepare(&place.mount_point())?;
+        }
         // The thread keeps a copy of every descriptor that is open now.
         let probe = Probe::start(place.mount_point().join(VIEWS)).map_err(MountError::Fuse)?;
         Ok(Self {
@@ -70,18 +88,21 @@ impl Mount {
     /// Fails if the node is unreachable, if FUSE is unavailable, or if another file is at `path`
     /// and can't become the cluster's database.
     pub fn start(marker: &Path, path: &Path) -> Result<Self, MountError> {
-        Self::finish(Prepared::new(marker, path)?, None)
+        let options = MountOptions::default();
+        Self::finish(Prepared::new(marker, path, &options)?, &options)
     }
 
-    /// Like [`start`](Self::start), for several pairs of a marker and a path. Until
-    /// [`set_generation`](Self::set_generation), the mounts of a singleton reject commits.
+    /// Like [`start`](Self::start), for several pairs of a marker and a path.
     #[doc(hidden)]
-    pub fn start_all(pairs: &[[PathBuf; 2]], is_singleton: bool) -> Result<Vec<Self>, MountError> {
+    pub fn start_all(
+        pairs: &[[PathBuf; 2]],
+        options: &MountOptions,
+    ) -> Result<Vec<Self>, MountError> {
         let prepared = pairs
             .iter()
-            .map(|[marker, path]| Prepared::new(marker, path));
+            .map(|[marker, path]| Prepared::new(marker, path, options));
         let prepared: Vec<_> = prepared.collect::<Result<_, _>>()?;
-        let finish = |prepared| Self::finish(prepared, is_singleton.then_some(0));
+        let finish = |prepared| Self::finish(prepared, options);
         let mounts: Vec<_> = prepared.into_iter().map(finish).collect::<Result<_, _>>()?;
         if let Some(first) = mounts.first() {
             let links = mounts.iter().map(|it| it.place.path());
@@ -97,7 +118,7 @@ impl Mount {
         *lock(&self.shared.generation) = Some(generation);
     }
 
-    fn finish(prepared: Prepared, generation: Option<u64>) -> Result<Self, MountError> {
+    fn finish(prepared: Prepared, options: &MountOptions) -> Result<Self, MountError> {
         let Prepared {
             mut marker,
             place,
@@ -117,8 +138,8 @@ impl Mount {
             .assign(&Owner::of(&marker).map_err(|error| MountError::path(&marker.path, error))?)?;
         // FUSE must be known to work before the application's file is moved.
         let shared = Arc::new(Shared::new(marker.clone()));
-        *lock(&shared.generation) = generation;
-        let mount = Self::serve(place, shared, &welcome, probe)?;
+        *lock(&shared.generation) = options.is_singleton.then_some(0);
+        let mount = Self::serve(place, shared, &welcome, probe, options)?;
         if !mount.place.is_linked() {
             let mut pages = Connection::new(marker.clone());
             let moved = move_in(&mount.place, &mut pages, &welcome, &marker.database);
@@ -136,28 +157,27 @@ impl Mount {
         shared: Arc<Shared>,
         welcome: &Welcome,
         probe: Probe,
+        options: &MountOptions,
     ) -> Result<Self, MountError> {
         let marker = &shared.marker;
-        let (access, acl) = access(&marker.socket, welcome)?;
+        let (mut access, acl) = access(&marker.socket, welcome)?;
+        if let Some((user, group)) = options.owner {
+            (access.user, access.group, access.mode) = (user, group, 0o600);
+        }
         let mut config = Config::default();
         (config.acl, config.n_threads) = (acl, Some(THREADS));
-        config.mount_options = vec![
-            MountOption::FSName("sqlrep".into()),
-            MountOption::DefaultPermissions,
-            MountOption::NoAtime,
-        ];
         let sizes = Sizes::new(marker.clone(), welcome.page_size);
         let notifier = Arc::new(OnceLock::new());
         let views = OpenViews::new(shared.clone(), probe, notifier.clone());
         let filesystem =
             ViewFilesystem::new(access, views, sizes, Volume::new(place.path().to_owned()));
-        let session = Session::new(filesystem, place.mount_point(), &config);
-        let mut session = session.map_err(MountError::Fuse)?;
+        let helper = options.helper.as_deref();
+        let attached = attachment::attach(filesystem, &place.mount_point(), config, helper);
+        let (session, attachment) = attached.map_err(MountError::Fuse)?;
         notifier.get_or_init(|| session.notifier());
-        let unmounter = session.unmount_callable();
         let session = std::thread::Builder::new().spawn(move || session.run());
         Ok(Self {
-            unmounter,
+            _attachment: attachment,
             session: session.map_err(MountError::Fuse)?,
             place,
             shared,
@@ -184,15 +204,6 @@ impl Mount {
     fn has_other_cluster(&self) -> bool {
         read_marker(&self.shared.marker.path)
             .is_ok_and(|now| !now.cluster.is_empty() && now.cluster != self.shared.marker.cluster)
-    }
-}
-
-/// Detaches the file system. Open connections work until the process exits.
-impl Drop for Mount {
-    fn drop(&mut self) {
-        if let Err(error) = self.unmounter.unmount() {
-            tracing::warn!(%error, "failed to unmount; the next start removes the mount");
-        }
     }
 }
 

@@ -7,18 +7,14 @@ use std::error::Error;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
-use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE as NO_CHECKPOINT;
 use sqlrep_extension::direct::Connection;
 use sqlrep_file_format::page::lock_page;
 use sqlrep_pages_wire::{Level, State, Welcome};
 use sqlrep_user_file::lock;
-use sqlrep_user_file::paths::{
-    MOVED, SIDE_FILES, check_free, remove_if_exists, sync_parent, with_suffix,
-};
+use sqlrep_user_file::original::Original;
+use sqlrep_user_file::paths::{MOVED, check_free, sync_parent, with_suffix};
 
-use crate::original::Original;
 use crate::place::Place;
 
 /// Returns the advice for a file that can't be moved into `database`, as a marker names it.
@@ -42,8 +38,15 @@ pub(crate) fn move_in(
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         found => found?,
     };
+    let drafts = place.begin_move()?;
+    // On shared storage, another machine may have been first.
+    if place.is_linked() {
+        return Ok(());
+    }
     if !found.is_file() {
-        return Err("it isn't a regular file; for a link, specify the link's target".into());
+        let why = "it isn't a regular file; for a link, specify the link's target, or delete the \
+                   link if sqlrep has created it with other flags";
+        return Err(why.into());
     }
     let original = Original::open(path)?;
     original.revive()?;
@@ -53,8 +56,8 @@ pub(crate) fn move_in(
     let locked = lock(path)?;
     let size = locked.pragma_query_value(None, "page_count", |row| row.get(0))?;
     if size == 0 {
-        replace(place, &original, None, locked)?;
-        return Ok(clean_up(path)?);
+        original.replace(None, locked, || drafts.replace_with_link())?;
+        return Ok(original.clean_up()?);
     }
     let state = pages.begin(Some(Level::Linearizable))?;
     if !is_empty(pages, &state)? {
@@ -64,13 +67,13 @@ pub(crate) fn move_in(
     let kept = with_suffix(path, MOVED);
     check_free(&kept, |_| false)?;
     check_size(&locked, size, welcome, &load)?;
-    let draft = original.copy_into(place.home());
+    let draft = original.copy_into(drafts.directory());
     let draft = draft.map_err(|error| format!("failed to copy it: {error}"))?;
     commit(draft.as_file(), size, pages, welcome.page_size)?;
     let stored = draft.persist_noclobber(&kept).map_err(io::Error::from);
     let replaced = stored.and_then(|copy| {
         sync_parent(path)?;
-        replace(place, &original, Some(&copy), locked)
+        original.replace(Some(&copy), locked, || drafts.replace_with_link())
     });
     replaced.map_err(|error| {
         format!(
@@ -79,29 +82,7 @@ pub(crate) fn move_in(
         )
     })?;
     tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept a copy");
-    Ok(clean_up(path)?)
-}
-
-/// Replaces the database with the link, unless a program has come to write to it during the move.
-fn replace(
-    place: &Place,
-    original: &Original<'_>,
-    copy: Option<&File>,
-    locked: rusqlite::Connection,
-) -> io::Result<()> {
-    // Closing would otherwise delete the WAL, along with the commits of such a program.
-    (locked.set_db_config(NO_CHECKPOINT, true)).map_err(io::Error::other)?;
-    // Closing looks at the path, and this process must not follow the link.
-    let unlock = || locked.close().map_err(|(_, error)| io::Error::other(error));
-    original.retire(copy, unlock, || place.replace_with_link())
-}
-
-/// Deletes the side files of the replaced database, and makes the link durable.
-fn clean_up(path: &Path) -> io::Result<()> {
-    for suffix in SIDE_FILES {
-        remove_if_exists(&with_suffix(path, suffix))?;
-    }
-    sync_parent(path)
+    Ok(original.clean_up()?)
 }
 
 /// Returns whether the database has neither tables nor a `user_version` or `application_id`.
@@ -153,11 +134,13 @@ fn commit(
 mod tests {
     use super::*;
     use rusqlite::OpenFlags;
+    use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE as NO_CHECKPOINT;
 
     #[test]
     fn a_file_keeps_its_wal_if_a_connection_without_locks_has_committed_to_that() {
         let directory = tempfile::tempdir().unwrap();
-        let place = Place::claim(&directory.path().join("db")).unwrap();
+        let place = Place::claim(&directory.path().join("db"), None).unwrap();
+        let drafts = place.begin_move().unwrap();
         let open = |vfs| {
             let flags = OpenFlags::default();
             rusqlite::Connection::open_with_flags_and_vfs(place.path(), flags, vfs).unwrap()
@@ -166,12 +149,16 @@ mod tests {
         open("unix").execute_batch(create).unwrap();
         let original = Original::open(place.path()).unwrap();
         let (locked, late) = (lock(place.path()).unwrap(), open("unix-none"));
-        let copy = original.copy_into(place.home()).unwrap();
+        let copy = original.copy_into(drafts.directory()).unwrap();
         let write = "PRAGMA locking_mode = EXCLUSIVE; INSERT INTO t VALUES (7)";
         late.execute_batch(write).unwrap();
         late.set_db_config(NO_CHECKPOINT, true).unwrap();
         drop(late);
-        assert!(replace(&place, &original, Some(copy.as_file()), locked).is_err());
+        assert!(
+            original
+                .replace(Some(copy.as_file()), locked, || drafts.replace_with_link())
+                .is_err()
+        );
         let read = open("unix").query_one("SELECT x FROM t", [], |it| it.get(0));
         assert_eq!(read, Ok(7));
     }
@@ -180,7 +167,8 @@ mod tests {
     fn a_file_stays_if_a_connection_without_locks_has_come_during_the_move() {
         for is_closed in [false, true] {
             let directory = tempfile::tempdir().unwrap();
-            let place = Place::claim(&directory.path().join("db")).unwrap();
+            let place = Place::claim(&directory.path().join("db"), None).unwrap();
+            let drafts = place.begin_move().unwrap();
             let open = || {
                 let flags = OpenFlags::default();
                 rusqlite::Connection::open_with_flags_and_vfs(place.path(), flags, "unix-none")
@@ -188,12 +176,13 @@ mod tests {
             open().unwrap().execute_batch("CREATE TABLE t (x)").unwrap();
             let original = Original::open(place.path()).unwrap();
             let (locked, mut late) = (lock(place.path()).unwrap(), Some(open().unwrap()));
-            let copy = original.copy_into(place.home()).unwrap();
+            let copy = original.copy_into(drafts.directory()).unwrap();
             let write = "PRAGMA journal_mode = MEMORY; INSERT INTO t VALUES (7)";
             if let Some(late) = late.take_if(|_| is_closed) {
                 late.execute_batch(write).unwrap();
             }
-            let replaced = replace(&place, &original, Some(copy.as_file()), locked);
+            let replaced =
+                original.replace(Some(copy.as_file()), locked, || drafts.replace_with_link());
             assert!(replaced.is_err(), "{is_closed}");
             if let Some(late) = late {
                 late.execute_batch(write).unwrap();

@@ -1,4 +1,5 @@
-//! The files that a mount keeps in the application's directory.
+//! The files that a mount keeps for an application's path: the link, and the daemon's own
+//! directory, which is next to the link unless other machines share that place.
 //!
 //! They stay when the daemon ends, so that a program gets an error and never a new local database:
 //! the link then points into a directory that doesn't exist.
@@ -8,21 +9,18 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use nix::errno::Errno;
-use nix::mount::{MntFlags, umount2};
-use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
+use sqlrep_user_file::original::has_tombstone;
 use sqlrep_user_file::paths::{remove_if_exists, sync_parent, with_suffix};
 
 use crate::error::MountError;
 use crate::names::{ENTRANCE, VIEWS};
-use crate::original::has_tombstone;
 use crate::owner::Owner;
 
-const MOUNT_POINT: &str = "mount";
+pub(crate) const MOUNT_POINT: &str = "mount";
 const OWNER: &str = "owner";
 const LINK_DRAFT: &str = "link";
+const MOVE_LOCK: &str = "lock";
 
 /// Returns the name of the directory that contains the mount point.
 fn home_name(path: &Path) -> PathBuf {
@@ -31,20 +29,42 @@ fn home_name(path: &Path) -> PathBuf {
     with_suffix(Path::new(&name), "-fuse")
 }
 
+/// Returns the target of a link whose daemon has the directory `home`.
+fn target_in(home: &Path) -> PathBuf {
+    home.join(MOUNT_POINT).join(VIEWS).join(ENTRANCE)
+}
+
+/// Returns the target of the link at `path` for a daemon with this local directory.
+#[doc(hidden)]
+#[must_use]
+pub fn link_target(path: &Path, local_directory: &Path) -> PathBuf {
+    target_in(&local_directory.join(home_name(path)))
+}
+
+/// Returns the directory of the daemon that the link `path` belongs to.
+fn home_of(path: &Path) -> PathBuf {
+    let target = fs::read_link(path).unwrap_or_default();
+    let home = target.ancestors().nth(3);
+    match home.filter(|home| home.ends_with(home_name(path))) {
+        Some(home) => path.with_file_name("").join(home),
+        None => path.with_file_name(home_name(path)),
+    }
+}
+
 /// Returns the database that the link `path` stands for, as its marker names it.
 ///
 /// # Errors
 ///
 /// Fails if the link's record exists but can't be read.
 pub fn linked_database(path: &Path) -> io::Result<Option<String>> {
-    let record = path.with_file_name(home_name(path)).join(OWNER);
+    let record = home_of(path).join(OWNER);
     Ok(Owner::load(&record)?.map(|owner| owner.database))
 }
 
 /// Returns whether a daemon is running for `path`.
 #[doc(hidden)]
 pub fn has_daemon(path: &Path) -> io::Result<bool> {
-    let home = match File::open(path.with_file_name(home_name(path))) {
+    let home = match File::open(home_of(path)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         home => home?,
     };
@@ -56,7 +76,7 @@ pub fn has_daemon(path: &Path) -> io::Result<bool> {
 }
 
 /// Creates a directory that every user can search, whatever the umask is.
-fn create_directory(path: &Path) -> io::Result<()> {
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         Ok(()) => fs::set_permissions(path, fs::Permissions::from_mode(0o755)),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -72,12 +92,15 @@ fn create_directory(path: &Path) -> io::Result<()> {
 pub(crate) struct Place {
     path: PathBuf,
     home: PathBuf,
+    target: PathBuf,
+    /// Whether the daemons of other machines may use the same path.
+    is_shared: bool,
     _lock: File,
 }
 
 impl Place {
-    /// Locks the path, and removes the mount that a killed daemon has left.
-    pub(crate) fn claim(path: &Path) -> Result<Self, MountError> {
+    /// Locks the path on this machine.
+    pub(crate) fn claim(path: &Path, local_directory: Option<&Path>) -> Result<Self, MountError> {
         let absolute = std::path::absolute(path).map_err(|error| MountError::path(path, error))?;
         let (Some(directory), Some(name), false) = (absolute.parent(), path.file_name(), {
             path.symlink_metadata().is_ok_and(|found| found.is_dir())
@@ -87,45 +110,45 @@ impl Place {
         };
         let directory = directory.canonicalize();
         let path = (directory.map_err(|error| MountError::path(path, error))?).join(name);
-        let home = path.with_file_name(home_name(&path));
+        let (home, target) = match local_directory {
+            Some(directory) => {
+                let failed = |error| MountError::path(directory, error);
+                let directory = std::path::absolute(directory).map_err(failed)?;
+                create_directory(&directory).map_err(failed)?;
+                let home = directory.join(home_name(&path));
+                (home.clone(), target_in(&home))
+            }
+            // A relative target also works where a container sees the directory.
+            None => (
+                path.with_file_name(home_name(&path)),
+                target_in(&home_name(&path)),
+            ),
+        };
         let lock = create_directory(&home).and_then(|()| File::open(&home));
         let lock = lock.map_err(|error| MountError::path(&home, error))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => MountError::path(&path, "another sqlrep mount uses it"),
             TryLockError::Error(error) => MountError::path(&home, error),
         })?;
-        let place = Self {
+        Ok(Self {
             path,
             home,
+            target,
+            is_shared: local_directory.is_some(),
             _lock: lock,
-        };
-        let point = place.mount_point();
-        let prepared = detach_stale(&point).and_then(|()| create_directory(&point));
-        prepared.map_err(|error| MountError::path(&point, error))?;
-        Ok(place)
+        })
     }
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns the daemon's own directory.
-    pub(crate) fn home(&self) -> &Path {
-        &self.home
-    }
-
     pub(crate) fn mount_point(&self) -> PathBuf {
         self.home.join(MOUNT_POINT)
     }
 
-    /// The target is relative, so that it also works where a container sees the directory.
-    fn target(&self) -> PathBuf {
-        let point = home_name(&self.path).join(MOUNT_POINT);
-        point.join(VIEWS).join(ENTRANCE)
-    }
-
     pub(crate) fn is_linked(&self) -> bool {
-        fs::read_link(&self.path).is_ok_and(|target| target == self.target())
+        fs::read_link(&self.path).is_ok_and(|target| target == self.target)
     }
 
     /// Assigns the path to `owner`, unless its link or an unfinished move is for another database.
@@ -170,35 +193,69 @@ impl Place {
         if self.is_linked() {
             return Ok(());
         }
-        let linked = symlink(self.target(), &self.path).and_then(|()| sync_parent(&self.path));
+        let linked = match symlink(&self.target, &self.path) {
+            // On shared storage, another machine may have been first.
+            Err(_) if self.is_linked() => Ok(()),
+            linked => linked.and_then(|()| sync_parent(&self.path)),
+        };
         linked.map_err(|error| MountError::path(&self.path, error))
+    }
+
+    /// Waits until no other machine is moving the file at the path.
+    pub(crate) fn begin_move(&self) -> io::Result<Drafts<'_>> {
+        if !self.is_shared {
+            return Ok(Drafts {
+                place: self,
+                directory: self.home.clone(),
+                lock: None,
+            });
+        }
+        let mut name = OsString::from(".sqlrep-move-");
+        name.push(self.path.file_name().unwrap_or_default());
+        let directory = self.path.with_file_name(name);
+        create_directory(&directory)?;
+        // NFS passes a lock to other machines only for a regular file that is open for writing.
+        let mut options = File::options();
+        let lock = (options.append(true).create(true)).open(directory.join(MOVE_LOCK))?;
+        lock.lock()?;
+        Ok(Drafts {
+            place: self,
+            directory,
+            lock: Some(lock),
+        })
+    }
+}
+
+/// The directory in which a move prepares its files. It is on the file system of the path.
+pub(crate) struct Drafts<'a> {
+    place: &'a Place,
+    directory: PathBuf,
+    /// Exists if the directory serves only the move.
+    lock: Option<File>,
+}
+
+impl Drafts<'_> {
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Puts the link in place of the file at its path, in one step.
     pub(crate) fn replace_with_link(&self) -> io::Result<()> {
-        let draft = self.home.join(LINK_DRAFT);
+        let draft = self.directory.join(LINK_DRAFT);
         remove_if_exists(&draft)?;
-        symlink(self.target(), &draft)?;
-        fs::rename(draft, &self.path)
+        symlink(&self.place.target, &draft)?;
+        fs::rename(draft, &self.place.path)
     }
 }
 
-fn detach_stale(point: &Path) -> io::Result<()> {
-    match statfs(point) {
-        Err(Errno::ENOTCONN | Errno::ECONNABORTED) => {}
-        // The kernel answers by itself for another user's mount.
-        Ok(found) if found.filesystem_type() == FUSE_SUPER_MAGIC && found.block_size() == 0 => {}
-        _ => return Ok(()),
-    }
-    match umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-        Err(Errno::EPERM) => {}
-        detached => return Ok(detached?),
-    }
-    let status = Command::new("fusermount3").arg("-uz").arg(point).status();
-    match status.is_ok_and(|status| status.success()) {
-        true => Ok(()),
-        false => Err(io::Error::other(
-            "failed to remove a stale mount; run `umount -l` on it as root",
-        )),
+impl Drop for Drafts<'_> {
+    fn drop(&mut self) {
+        // After a failure, the lock's file must stay, or two machines could lock different ones.
+        if self.lock.take().is_some()
+            && self.place.is_linked()
+            && let Err(error) = fs::remove_dir_all(&self.directory)
+        {
+            tracing::debug!(%error, "failed to delete the directory of a move");
+        }
     }
 }

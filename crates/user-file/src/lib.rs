@@ -18,6 +18,7 @@
 
 mod database;
 pub mod origin;
+pub mod original;
 pub mod paths;
 pub mod unreplicated;
 mod writers;

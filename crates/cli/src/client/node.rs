@@ -427,6 +427,16 @@ impl Client {
         serde_json::from_str(&text).map_err(|error| ClientError::Malformed(error.to_string()))
     }
 
+    /// Like [`json`](Self::json), but returns null if the node's release lacks the route.
+    pub(crate) fn json_if_known(&self, path: &str) -> Result<Value, ClientError> {
+        let (status, text) = self.get(path)?;
+        if status == StatusCode::NOT_FOUND {
+            return Ok(Value::Null);
+        }
+        check_status(status, &text)?;
+        serde_json::from_str(&text).map_err(|error| ClientError::Malformed(error.to_string()))
+    }
+
     /// Sends a request whose response only indicates success or failure.
     pub(crate) fn send_command(
         &self,

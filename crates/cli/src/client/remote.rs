@@ -21,7 +21,7 @@ const PASSWORD: &str = "SQLREP_PASSWORD";
 const PASSWORD_BYTES_MAX: u64 = 1 << 20;
 
 /// The address of a node, with the TLS settings and credentials for connecting to it.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct NodeAddress {
     /// URL of the node's HTTP API, with http:// or https://. Of several URLs, separated by commas,
     /// the first that works is used. Default: those of the profile, or http://127.0.0.1:4001
@@ -74,6 +74,15 @@ pub(crate) struct NodeAddress {
 }
 
 impl NodeAddress {
+    /// Returns a client with the profile in the file `path`, whatever the environment selects.
+    pub(crate) fn client_of_profile(path: PathBuf) -> Result<Client, String> {
+        let address = Self {
+            profile: Some(path),
+            ..Self::default()
+        };
+        address.with_profile()?.connect()
+    }
+
     /// Returns a client for the node. On failure, prints the error and returns the exit code.
     pub(crate) fn client(&self) -> Result<Client, Exit> {
         let client = self.clone().with_profile().and_then(|it| it.connect());

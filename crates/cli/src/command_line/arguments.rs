@@ -128,6 +128,11 @@ pub(crate) enum Command {
         /// The shell
         shell: clap_complete::Shell,
     },
+    /// Print the version
+    Version,
+    /// Mount for the daemon of `sqlrep mount --helper`, whose connection is the standard input
+    #[command(hide = true)]
+    FuseHelper { local_dir: std::path::PathBuf },
     /// Write the manual pages and shell completions into a directory such as /usr/share
     #[command(hide = true)]
     PackageFiles { share: std::path::PathBuf },

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use sqlrep_service::catalog::Allowance;
 
-const PATH: &str = "/v1/namespaces";
+pub(crate) const PATH: &str = "/v1/namespaces";
 
 /// Flags of `sqlrep db`.
 #[derive(Args, Clone, Debug)]

@@ -92,7 +92,12 @@ fn check(client: &Client) -> Result<(), String> {
 fn format_json(client: &Client) -> Result<String, ClientError> {
     let status = client.json("/status?leader")?;
     let problems = problems(client, &status)?;
-    let all = json!({ "status": status, "nodes": members(client)?, "problems": problems });
+    let all = json!({
+        "status": status,
+        "nodes": members(client)?,
+        "problems": problems,
+        "mounts": mounts(client)?,
+    });
     Ok(format!("{all:#}\n"))
 }
 
@@ -106,10 +111,33 @@ fn problems(client: &Client, status: &Value) -> Result<Value, ClientError> {
     Ok(all["problems"].take())
 }
 
+/// Returns the mounts of all members, or null if the node runs a release without that list.
+fn mounts(client: &Client) -> Result<Value, ClientError> {
+    Ok(client.json_if_known("/v1/mounts")?["mounts"].take())
+}
+
+fn mount_line(mount: &Value) -> String {
+    let connections = match mount["connections"].as_u64() {
+        Some(1) => "1 connection".to_owned(),
+        count => format!("{} connections", count.unwrap_or(0)),
+    };
+    let name = text_at(mount, "/application/name");
+    let application = match mount["application"]["state"].as_str() {
+        Some("running") => format!(", {name} is running"),
+        Some("waiting") => format!(", {name} is standing by"),
+        Some(_) => format!(", {name} is stopped"),
+        None => String::new(),
+    };
+    let (node, path) = (text_at(mount, "/node"), text_at(mount, "/path"));
+    format!("mount      node {node}: {path}, {connections}{application}\n")
+}
+
 /// Formats the node's status, followed by the members that the node knows of.
 pub(crate) fn summary(client: &Client, units: Units) -> Result<String, ClientError> {
     let status = client.json("/status?leader")?;
     let mut text = node_lines(&status, units);
+    let mounts = mounts(client)?;
+    text.extend(mounts.as_array().into_iter().flatten().map(mount_line));
     for (name, it) in status["sqlrep"]["leader"]["singletons"]
         .as_object()
         .into_iter()

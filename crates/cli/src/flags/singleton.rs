@@ -45,7 +45,7 @@ pub(crate) struct SingletonOptions {
     pub(crate) stop_signal: Option<Signal>,
 }
 
-fn parse_signal(text: &str) -> Result<Signal, String> {
+pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
     let text = text.to_ascii_uppercase();
     let text = text.strip_prefix("SIG").unwrap_or(&text);
     let found =

@@ -1,7 +1,7 @@
 //! The events that concern a program from outside: signals, and the failure of its database.
 
 use super::program::Program;
-use super::signal::listen;
+use super::signal::listen_unless_ignored;
 use crate::flags::singleton::SIGNALS;
 use futures_util::future::{FutureExt, LocalBoxFuture, select_all};
 use rustix::process::Signal;
@@ -27,14 +27,19 @@ impl Signals {
         stops.extend(named);
         // Apache stops at SIGWINCH, which a terminal also sends when it is resized.
         let is_resize = named != Some(Signal::WINCH) && File::open("/dev/tty").is_ok();
-        let streams = (SIGNALS.iter())
-            .filter(|(_, signal)| *signal != Signal::WINCH || !is_resize)
-            .map(|&(_, signal)| Ok((signal, listen(signal)?)))
-            .collect::<io::Result<_>>()?;
+        let mut streams = Vec::new();
+        for &(_, signal) in SIGNALS {
+            if signal != Signal::WINCH || !is_resize {
+                streams.extend(listen_unless_ignored(signal)?.map(|stream| (signal, stream)));
+            }
+        }
         Ok(Self { streams, stops })
     }
 
     async fn next(&mut self) -> Signal {
+        if self.streams.is_empty() {
+            return std::future::pending().await;
+        }
         let streams = self.streams.iter_mut();
         let index = select_all(streams.map(|(_, it)| Box::pin(it.recv())))
             .await

@@ -1,4 +1,5 @@
-//! Runs the program of `sqlrep mount`, or of `sqlrep run --singleton`, as a child process.
+//! Runs the program of `sqlrep mount`, or of `sqlrep run` with `--singleton` or `--marker-dir`, as
+//! a child process.
 //!
 //! The main thread handles signals, children and the lease. A second thread serves clients and
 //! health checks, so that their load can't delay a renewal or a deadline.
@@ -10,12 +11,14 @@ mod health;
 mod lease;
 mod program;
 mod reaper;
+mod reporter;
 mod signal;
 mod singleton;
 mod subject;
 
 pub(crate) use lease::Lease;
 pub(crate) use program::check_program;
+pub(crate) use reporter::Reporter;
 
 use crate::flags::singleton::SingletonOptions;
 use events::{Events, Signals};

@@ -5,7 +5,7 @@ use super::forward::{self, Forwarder};
 use super::health::{self, Phase};
 use super::program::Program;
 use super::reaper::Reaper;
-use super::signal::listen;
+use super::signal::listen_unless_ignored;
 use super::{Lease, Outcome, Subject};
 use crate::flags::singleton::{Forward, SingletonOptions};
 use rustix::process::{Signal, getpid, set_child_subreaper};
@@ -71,7 +71,7 @@ impl Singleton {
         events: &mut Events<'_>,
     ) -> Outcome {
         // Ctrl-Z would suspend only this process, and leave the program running without a lease.
-        let _ignored = listen(Signal::TSTP)?;
+        let _ignored = listen_unless_ignored(Signal::TSTP)?;
         let start = |it| Forwarder::start(it, self.lease.view(), self.network.handle());
         let forwarder = self.forward.as_ref().map(start).transpose()?;
         let Some(address) = events.unless_stopped(self.register()).await.transpose()? else {
@@ -130,6 +130,7 @@ impl Singleton {
             tracing::warn!("stopped the program, because {}", loss.why);
             // A killed program remains until its requests to FUSE have failed.
             let code = program.exit_code().await;
+            subject.on_stopped();
             if events.stop.is_some() {
                 return Ok(code);
             }

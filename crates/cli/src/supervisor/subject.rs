@@ -16,6 +16,9 @@ pub(crate) trait Subject {
     /// Is called after each start.
     fn on_started(&self) {}
 
+    /// Is called when a singleton has lost its lease, and its program has ended.
+    fn on_stopped(&self) {}
+
     /// Waits until the database can no longer be served, and logs why.
     fn failure(&self) -> LocalBoxFuture<'_, ()> {
         Box::pin(pending())

@@ -14,7 +14,7 @@ use super::preload::real_function;
 use super::types::Text;
 use super::{IS_IN_EXTENSION, catching, descriptors};
 use crate::error::{Error, Result};
-use crate::{removal, warnings};
+use crate::{markers, removal, warnings};
 
 pub(super) const AT_FDCWD: c_int = -100;
 const RENAME_NOREPLACE: c_uint = 1;
@@ -66,7 +66,8 @@ impl Place<'_> {
         !name.is_empty()
             && (name.ends_with(b"-sqlrep")
                 || self.exists(&[directory, MARKER.as_bytes()])
-                || self.exists(&[directory, b".", name, b"-sqlrep"]))
+                || self.exists(&[directory, b".", name, b"-sqlrep"])
+                || (markers::is_listed_name(OsStr::from_bytes(name)) && self.is_symbolic_link()))
     }
 
     fn is_symbolic_link(self) -> bool {

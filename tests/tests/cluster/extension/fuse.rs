@@ -4,12 +4,12 @@
 use super::leases::{LEASE, READ, assert_read_misses_no_write};
 use super::mounted::Mounted;
 use super::named;
-use crate::harness::command::{Run, program, run, sqlrep};
+use crate::harness::command::{Run, binary, program, run, sqlrep};
 use crate::harness::log::wait_for_log;
 use crate::harness::waiting::until;
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 use serde_json::json;
-use sqlrep_launcher::{Process, Signal};
+use sqlrep_launcher::{Process, Signal, clean_command};
 use sqlrep_pages_wire::Marker;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 mod moves;
+mod sharing;
 
 /// A running `sqlrep mount`.
 struct Daemon {
@@ -344,7 +345,12 @@ fn the_command_gets_signals_and_decides_the_exit_code() {
     assert_eq!(run_under_mount(&cluster, 0, "kill -9 $$").code, Some(137));
     let wait = "while :; do sleep 0.1; done";
     let signaled = format!("trap 'exit 9' HUP; kill -HUP $PPID; {wait}");
-    assert_eq!(run_under_mount(&cluster, 0, &signaled).code, Some(9));
+    // The tests may run under `nohup`.
+    let mut command = clean_command("env");
+    command.args(["--default-signal=HUP", binary()]);
+    command.args(mount_command(&cluster.marker(0), &path_on(&cluster, 0)).get_args());
+    command.args(["--", "sh", "-c", &signaled]);
+    assert_eq!(run(command, "").code, Some(9));
 
     let replaced = run_under_mount(&cluster, 0, &format!(r#"rm "$1"; {wait}"#));
     assert_eq!(replaced.code, Some(1));

@@ -59,8 +59,11 @@ impl Machine {
 
     /// Starts a supervisor that has few descriptors.
     fn supervise(&self, name: &str, words: &[&str]) -> Supervisor {
-        let mut command = clean_command("sh");
+        let mut command = clean_command("env");
         command.args([
+            // A shell's background job, which this test may be, ignores some signals.
+            "--default-signal",
+            "sh",
             "-c",
             r#"ulimit -Sn 64; ulimit -Hn 96; exec "$0" "$@""#,
             binary(),
@@ -112,6 +115,18 @@ fn a_stop_signal_ends_a_standby_and_reaches_a_program_behind_a_script() {
         active.wait_for("finished");
         assert_eq!(exit_code(&mut active), Some(code));
     }
+}
+
+#[test]
+fn a_signal_that_was_ignored_stays_ignored_in_the_supervisor_and_its_program() {
+    let machine = Machine::start();
+    let mut command = clean_command("env");
+    command.args(["--ignore-signal=HUP,INT", binary()]);
+    command.args(singleton(&machine.mount).get_args());
+    let script = "kill -HUP $PPID $$; kill -INT $PPID $$; echo survived both";
+    command.args(["sh", "-c", script]);
+    let ignored = run(command, "");
+    assert_eq!((ignored.code, &*ignored.out), (Some(0), "survived both\n"));
 }
 
 #[test]

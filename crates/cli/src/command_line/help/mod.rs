@@ -29,7 +29,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         &["nodes", "settings", "users", "password"],
     ),
     ("Verify and repair", &["check", "recover"]),
-    ("Other tools", &["bench", "completions"]),
+    ("Other tools", &["bench", "completions", "version"]),
 ];
 
 /// The flags in `sqlrep node -h`, with their short descriptions.
@@ -62,6 +62,11 @@ const NODE_FLAGS: [(&str, &str); 14] = [
     ),
 ];
 
+/// The end of the program's own help.
+const MANUAL: &str =
+    "The manual begins at docs/README.md, in the source or in /usr/share/doc/sqlrep.
+For an existing application, start with docs/applications/three-machines.md.";
+
 /// Completes the help of the whole program.
 pub(crate) fn complete(program: Command) -> Command {
     let header = *program.get_styles().get_header();
@@ -76,7 +81,7 @@ pub(crate) fn complete(program: Command) -> Command {
     let groups = GROUPS.map(group).concat();
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}\
-         {header}Options:{header:#}\n{{options}}{{after-help}}"
+         {header}Options:{header:#}\n{{options}}{{after-help}}\n\n{MANUAL}"
     );
     add_examples(program.help_template(template), "sqlrep").mut_subcommand("node", shorten_node)
 }

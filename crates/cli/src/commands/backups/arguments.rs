@@ -46,9 +46,14 @@ pub(crate) struct ConfigArguments {
 /// The location of a continuous backup.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReplicaAddress {
-    /// URL or directory of the backup, or the path of a database in the configuration file
+    /// URL or directory of the backup, or the path of a database in the configuration file.
+    /// Default: the backup of the node in --dir, with its key and credentials
     #[arg(value_name = "URL|DB")]
-    pub(crate) replica: SecretUrl,
+    pub(crate) replica: Option<SecretUrl>,
+
+    /// Directory that sqlrep init has set up. Default: /etc/sqlrep
+    #[arg(long, value_name = "DIR", conflicts_with = "replica")]
+    pub(crate) dir: Option<PathBuf>,
 
     /// Name of a database in a cluster's backup. Default: the default database
     #[arg(long, env = "SQLREP_DATABASE", value_name = "NAME")]

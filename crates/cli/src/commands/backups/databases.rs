@@ -3,7 +3,7 @@
 
 use super::arguments::{ConfigArguments, DatabasesArguments};
 use super::key::KeyArgument;
-use super::{block_on, discovery, report_error, resolve};
+use super::{block_on, discovery, machine, report_error, resolve};
 use crate::exit::Exit;
 use crate::output::readable::Units;
 use crate::output::table::plain;
@@ -61,7 +61,7 @@ fn configured_databases(
 ) -> Result<Vec<Database>, BackupError> {
     let config = resolve::config(config)?.unwrap_or_default();
     let databases = match only {
-        Some(path) => Vec::from_iter(config.find(path, &resolve::variable)?),
+        Some(path) => Vec::from_iter(config.find(path, &machine::variable)?),
         None => {
             let all = discovery::find_all(&config.entries)?.into_iter();
             let all = all.flat_map(|(_, databases)| databases);

@@ -3,7 +3,7 @@
 //! Invariant: no file of a database that this process has open is opened here, because closing any
 //! handle of a file releases all of the process's locks on that file.
 
-use super::{local_error, resolve};
+use super::{local_error, machine};
 use sqlrep_backup::{BackupError, ConfigEntry};
 use sqlrep_file_format::header::MAGIC;
 use sqlrep_user_file::paths::SIDE_FILES;
@@ -61,7 +61,7 @@ pub(super) fn find_new(entry: &ConfigEntry, known: &BTreeSet<&Path>) -> Found {
             resolved.filter_map(Result::ok).collect()
         });
         let member = match is_new_database(&path, targets) {
-            Ok(true) => entry.member(&relative, &resolve::variable),
+            Ok(true) => entry.member(&relative, &machine::variable),
             Err(error) if !is_incomplete(&error) => Err(local_error(&path)(error)),
             _ => continue,
         };

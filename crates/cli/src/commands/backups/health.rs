@@ -1,6 +1,6 @@
 //! The status of all databases of `sqlrep replicate`, and the heartbeat that depends on it.
 
-use super::resolve;
+use super::machine;
 use sqlrep_backup::{Heartbeat, ReplicateStatus};
 use sqlrep_env::Env;
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ pub(super) async fn send_heartbeats(heartbeat: &Heartbeat, health: watch::Receiv
 
 /// Sends one heartbeat, and returns whether that succeeded.
 pub(super) async fn send_heartbeat(heartbeat: &Heartbeat) -> bool {
-    let sent = heartbeat.send(&resolve::variable).await;
+    let sent = heartbeat.send(&machine::variable).await;
     sent.inspect_err(|error| tracing::warn!(%error, "failed to send a heartbeat"))
         .is_ok()
 }

@@ -13,6 +13,7 @@ mod health;
 mod integrity;
 mod key;
 mod list;
+mod machine;
 mod metrics;
 mod named;
 mod replicate;
@@ -28,8 +29,8 @@ pub(crate) use arguments::{
 pub(crate) use databases::{run as databases, status};
 pub(crate) use key::{KeyArgument, read_key};
 pub(crate) use list::{key_table, run as backups};
+pub(crate) use machine::{node_variables, variable};
 pub(crate) use replicate::run as replicate;
-pub(crate) use resolve::variable;
 pub(crate) use restore::run as restore;
 pub(crate) use rewind::{RewindArguments, run as rewind};
 pub(crate) use time::parse_time;

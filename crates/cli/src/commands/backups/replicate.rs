@@ -4,7 +4,7 @@
 use super::arguments::ReplicateArguments;
 use super::replications::Replications;
 use super::restore::restore_if_missing;
-use super::{block_on, health, metrics, os_error, report_error, resolve};
+use super::{block_on, health, machine, metrics, os_error, report_error, resolve};
 use crate::exit::Exit;
 use crate::output::logging::{self, LogFormat, LogOutput};
 use crate::output::terminal;
@@ -56,7 +56,7 @@ fn configuration(arguments: &ReplicateArguments) -> Result<Config, BackupError> 
         }
         config.entries.push(ConfigEntry::new(Database {
             path: path.clone(),
-            place: Destination::parse(&url.0, &resolve::variable)?,
+            place: Destination::parse(&url.0, &machine::variable)?,
             sync_interval: None,
             levels: Levels::default(),
         }));
@@ -82,7 +82,7 @@ fn add_key(mut config: Config, arguments: &ReplicateArguments) -> Result<Config,
 
 fn start_logging(arguments: &ReplicateArguments, settings: &LogSettings) -> Result<(), String> {
     // `LOG_LEVEL` may be meant for the `--exec` command, so an unknown value is not an error.
-    let variable = resolve::variable("LOG_LEVEL").and_then(|name| LogSettings::parse_level(&name));
+    let variable = machine::variable("LOG_LEVEL").and_then(|name| LogSettings::parse_level(&name));
     let level = variable.or(settings.level).unwrap_or(Level::WARN);
     // The debug messages of libraries may contain credentials.
     let filter = format!("{},sqlrep={level}", level.min(Level::WARN));

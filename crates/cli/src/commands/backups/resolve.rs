@@ -1,6 +1,8 @@
 //! Resolves a command-line argument to the location of a backup.
 
-use super::arguments::{ConfigArguments, ReplicaAddress};
+use super::arguments::{ConfigArguments, ReplicaAddress, SecretUrl};
+use super::machine::{self, variable};
+use crate::client::profile::SYSTEM_DIRECTORY;
 use sqlrep_access::read_text;
 use sqlrep_backup::{BackupError, Config, Destination, redact_url};
 use std::path::{Path, PathBuf};
@@ -13,13 +15,10 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The location of a backup, and the path of its database if the configuration file has one.
 pub(super) struct BackupLocation {
+    /// The argument or the configured URL, which may contain a password.
+    pub(super) name: String,
     pub(super) place: Destination,
     pub(super) database: Option<PathBuf>,
-}
-
-/// Returns an environment variable, or `None` if it is unset, empty or not valid Unicode.
-pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Reads the given configuration file, or the default file if that exists.
@@ -47,12 +46,23 @@ pub(super) fn config(arguments: &ConfigArguments) -> Result<Option<Config>, Back
 
 /// Resolves a URL, the path of a database in the configuration file, or a backup directory.
 pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, BackupError> {
-    let (name, key) = (&address.replica.0, address.key.read()?);
+    let key = address.key.read()?;
+    let Some(SecretUrl(name)) = &address.replica else {
+        let system = Path::new(SYSTEM_DIRECTORY);
+        let directory = address.dir.as_deref().unwrap_or(system);
+        let (name, place) = machine::backup(directory, directory == system, key)?;
+        return Ok(BackupLocation {
+            name,
+            place,
+            database: None,
+        });
+    };
     if !Destination::is_url(name) {
         let path = PathBuf::from(name);
         let config = config(&address.config)?.unwrap_or_default();
         if let Some(database) = config.find(&path, &variable)? {
             return Ok(BackupLocation {
+                name: name.clone(),
                 place: database.place.with_key(key.as_ref()),
                 database: Some(path),
             });
@@ -71,6 +81,9 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, Backup
         }
     }
     let place = Destination::parse(name, &variable)?.with_key(key.as_ref());
-    let database = None;
-    Ok(BackupLocation { place, database })
+    Ok(BackupLocation {
+        name: name.clone(),
+        place,
+        database: None,
+    })
 }

@@ -37,7 +37,7 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
 
 fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
     let location = resolve::replica(&arguments.address).map_err(|error| report_error(&error))?;
-    let Some(to) = arguments.output.clone().or(location.database) else {
+    let Some(to) = arguments.output.clone().or(location.database.clone()) else {
         terminal::error(
             "the output file is missing; specify it with -o FILE, or restore a running cluster \
              with sqlrep rewind, or a new one with sqlrep node --restore-from",
@@ -62,7 +62,7 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
             let followed = follow_until_signal(&location.place, &to, arguments).await;
             followed.map(|()| String::new())
         } else {
-            restore_once(&location.place, &to, arguments).await
+            restore_once(&location, &to, arguments).await
         };
         match done {
             Err(BackupError::Empty { place }) if arguments.if_replica_exists => {
@@ -106,7 +106,7 @@ async fn follow_until_signal(
 
 /// Restores the requested state, and returns the text to print. The JSON has Litestream's keys.
 async fn restore_once(
-    place: &Destination,
+    location: &resolve::BackupLocation,
     to: &Path,
     arguments: &RestoreArguments,
 ) -> Result<String, BackupError> {
@@ -115,6 +115,7 @@ async fn restore_once(
         arguments.timestamp.map(Timestamp::as_millisecond),
     );
     let started = clock.now();
+    let place = &location.place;
     let selected = named::select(place, &arguments.address, before_ms).await?;
     let store = selected.store.clone();
     let goal = match (arguments.raft_index, arguments.txid, arguments.timestamp) {
@@ -144,7 +145,7 @@ async fn restore_once(
     }
     if arguments.dry_run && arguments.json {
         let summary = json!({
-            "source": redact_url(&arguments.address.replica.0),
+            "source": redact_url(&location.name),
             "target_path": name,
             "replica": kind,
             "min_txid": plan.files.first().map(|file| file.id.min.to_string()),

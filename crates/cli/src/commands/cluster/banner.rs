@@ -18,7 +18,11 @@ pub(super) fn banner(plan: &Plan, directory: &Path, persistent: bool, has_mounts
         format!("node {id}  http://{http}  raft {raft}\n")
     };
     let nodes: String = plan.nodes.iter().map(line).collect();
-    let first = plan.nodes.first().expect("a cluster is never empty").http();
+    // The tour kills node 1, and the other commands must still work afterwards.
+    let survivor = plan.nodes.get(1).filter(|_| plan.nodes.len() >= 3);
+    let survivor = survivor.or(plan.nodes.first());
+    let survivor = survivor.expect("a cluster is never empty").http();
+    let all = Vec::from_iter(plan.nodes.iter().map(|it| format!("http://{}", it.http()))).join(",");
     let lifetime = if persistent {
         "kept"
     } else {
@@ -29,11 +33,11 @@ pub(super) fn banner(plan: &Plan, directory: &Path, persistent: bool, has_mounts
         false => String::new(),
     };
     format!(
-        "{nodes}\nWeb console: http://{first}/console/\n\n\
-         Try:\n  curl -s http://{first}/db/request -H 'Content-Type: application/json' \
+        "{nodes}\nWeb console: http://{survivor}/console/\n\n\
+         Try:\n  curl -s http://{survivor}/db/request -H 'Content-Type: application/json' \
          -d '[\"CREATE TABLE IF NOT EXISTS t (x)\", \"INSERT INTO t VALUES (1)\", \
          \"SELECT * FROM t\"]'\n  \
-         {program} shell --addr http://{first}\n{tour}\n\
+         {program} shell --addr {all}\n  {program} status --addr {all}\n{tour}\n\
          Data in {} ({lifetime}). Ctrl-C stops all nodes.\n",
         directory.display()
     )

@@ -4,7 +4,7 @@ use crate::client::Client;
 use sqlrep_server::Mount;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Time that a node gets to notice that an application has just exited, in steps.
@@ -37,10 +37,10 @@ pub(super) fn check_unused(file: &Path) -> io::Result<()> {
 
 fn is_in_use(file: &Path) -> io::Result<bool> {
     #[cfg(target_os = "linux")]
-    if file.is_symlink() {
-        return sqlrep_fuse::has_daemon(file);
+    if file.is_symlink() && sqlrep_fuse::has_daemon(file)? {
+        return Ok(true);
     }
-    Mount::is_in_use(file)
+    Mount::is_in_use(&marker_of(file))
 }
 
 /// Fails if `file` is a marker or a link of `sqlrep mount` for a database that `client` doesn't
@@ -65,7 +65,15 @@ pub(super) fn mounted_database(file: &Path) -> io::Result<Option<String>> {
     {
         return Ok(Some(name));
     }
-    Mount::database_of_marker(file)
+    Mount::database_of_marker(&marker_of(file))
+}
+
+/// Returns the target of a link, which may be a marker, or else `file` itself.
+fn marker_of(file: &Path) -> PathBuf {
+    match file.read_link() {
+        Ok(target) => file.with_file_name("").join(target),
+        Err(_) => file.to_owned(),
+    }
 }
 
 #[cfg(test)]

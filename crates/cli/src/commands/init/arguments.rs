@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct InitArguments {
     /// Name or IP address at which clients and other nodes reach this machine. The default port of
     /// HTTPS is 4001. Default: with --join, the IP address that leads to that node
-    #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "cluster",
+    #[arg(long, value_name = "HOST[:PORT]", required_unless_present_any = ["cluster", "mount"],
           visible_aliases = ["addr", "http-addr"],
           value_parser = |text: &str| with_port(text, HTTP_PORT))]
     pub(super) address: Option<Address>,
@@ -56,17 +56,8 @@ pub(crate) struct InitArguments {
     #[arg(long, value_name = "FILE", conflicts_with = "join")]
     pub(super) backup_key: Option<PathBuf>,
 
-    /// Let applications on this machine open the database at this path. Default: none
-    #[arg(long, value_name = "FILE")]
-    pub(super) mount: Option<PathBuf>,
-
-    /// Unix user of those applications, whose group gets access. Default: the node's user
-    #[arg(long, value_name = "USER", requires = "mount")]
-    pub(super) mount_user: Option<String>,
-
-    /// When BEGIN takes the write lock. immediate avoids most lock errors. Default: deferred
-    #[arg(long, value_name = "WHEN", requires = "mount", value_parser = ["deferred", "immediate"])]
-    pub(super) mount_begin: Option<String>,
+    #[command(flatten)]
+    pub(super) application: ApplicationArguments,
 
     /// Directory for the configuration
     #[arg(long, value_name = "DIR", default_value = SYSTEM_DIRECTORY)]
@@ -78,6 +69,63 @@ pub(crate) struct InitArguments {
 
     #[command(subcommand)]
     pub(super) renewal: Option<Renewal>,
+}
+
+const APPLICATION: &str = "Application";
+
+/// The flags that describe the application on this machine.
+#[derive(Args, Clone, Debug)]
+pub(super) struct ApplicationArguments {
+    /// Start this systemd service under sqlrep, here and on the machines that join. Default: the
+    /// one in --secret, or none
+    #[arg(long, value_name = "NAME", requires = "mount", value_parser = parse_service,
+          help_heading = APPLICATION)]
+    pub(super) service: Option<String>,
+
+    /// Path at which the application opens its database. An existing file moves into the cluster.
+    /// With --service, repeat the flag for each file. Default: none
+    #[arg(long, value_name = "FILE", help_heading = APPLICATION)]
+    pub(super) mount: Vec<PathBuf>,
+
+    /// Whether the service runs on one machine at a time, instead of on all. Default: true
+    #[arg(long, value_name = "BOOL", requires = "service", num_args = 0..=1,
+          default_missing_value = "true", help_heading = APPLICATION)]
+    pub(super) singleton: Option<bool>,
+
+    /// Use FUSE instead of the library, as a program with its own SQLite must
+    #[arg(long, requires = "service", help_heading = APPLICATION)]
+    pub(super) fuse: bool,
+
+    /// The singleton's port, to which every machine then forwards its port 4080. Default: none
+    #[arg(long, requires = "service", value_parser = clap::value_parser!(u16).range(1..),
+          help_heading = APPLICATION)]
+    pub(super) port: Option<u16>,
+
+    /// Omit the service in --secret, for a machine that runs only a node
+    #[arg(long, requires = "secret", conflicts_with = "service", help_heading = APPLICATION)]
+    pub(super) no_service: bool,
+
+    /// Unix user of the application. Without --service, its group gets access. Default: the
+    /// service's user, or else the node's
+    #[arg(long, value_name = "USER", requires = "mount", help_heading = APPLICATION)]
+    pub(super) mount_user: Option<String>,
+
+    /// When BEGIN takes the write lock. immediate avoids most lock errors. Default: immediate with
+    /// --service, or else deferred
+    #[arg(long, value_name = "WHEN", requires = "mount", conflicts_with = "fuse",
+          value_parser = ["deferred", "immediate"], help_heading = APPLICATION)]
+    pub(super) mount_begin: Option<String>,
+}
+
+fn parse_service(text: &str) -> Result<String, &'static str> {
+    let name = text.strip_suffix(".service").unwrap_or(text);
+    if name.contains('@') {
+        return Err("an instance of a template isn't supported; give the application its own unit");
+    }
+    if name == "sqlrep" || name.starts_with('-') {
+        return Err("expected the name of the application's service");
+    }
+    crate::commands::mount::parse_singleton(name)
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -105,6 +153,14 @@ pub(super) enum Renewal {
 
         #[command(flatten)]
         place: Place,
+    },
+    /// Give this machine's application its ordinary files and its original unit back
+    ///
+    /// Stop the application on all machines first. The cluster keeps its data.
+    MoveOut {
+        /// Directory of the configuration
+        #[arg(long, value_name = "DIR", default_value = SYSTEM_DIRECTORY)]
+        dir: PathBuf,
     },
 }
 
@@ -147,6 +203,11 @@ impl InitArguments {
     /// Returns whether the node runs as the systemd service.
     pub(super) fn is_service(&self) -> bool {
         self.dir == Path::new(SYSTEM_DIRECTORY)
+    }
+
+    /// Returns whether the flags would add an application to a configured machine.
+    pub(super) fn is_addition(&self) -> bool {
+        !self.application.mount.is_empty() && self.join.is_empty() && self.restore.is_none()
     }
 
     /// Returns `--mode` as the configuration spells it.

@@ -2,7 +2,8 @@
 //!
 //! Nothing shows which of the two is newer, so the operator has to choose.
 
-use super::config::{CONFIG, Config, read_file};
+use super::config::{CONFIG, Config};
+use super::files::read_file;
 use super::identities::public_keys;
 use super::names::{PASSWORD, SECRET};
 use super::renew::SHARED_KEYS;

@@ -2,30 +2,16 @@
 
 use super::addresses::listening;
 use super::arguments::InitArguments;
+use super::files::{self, absolute, read_file};
 use super::secret::ClusterSecret;
 use crate::commands::node::HTTP_PORT;
 use crate::flags::address::Address;
-use sqlrep_access::read_text;
 use std::path::Path;
 use toml::Table;
 
 pub(super) const CONFIG: &str = "sqlrep.toml";
 
-const BYTES_MAX: u64 = 1 << 20;
-
 pub(super) struct Config(pub(super) Table);
-
-/// Returns an absolute path as text, because a service runs in another working directory.
-pub(super) fn absolute(path: &Path) -> Result<String, String> {
-    let invalid = |why: String| format!("invalid path {}: {why}", path.display());
-    let whole = std::path::absolute(path).map_err(|error| invalid(error.to_string()))?;
-    let text = whole.into_os_string().into_string();
-    text.map_err(|_| invalid("a configuration file can hold only UTF-8".to_owned()))
-}
-
-pub(super) fn read_file(path: impl AsRef<Path>) -> Result<String, String> {
-    read_text(path.as_ref(), BYTES_MAX).map_err(|error| error.to_string())
-}
 
 impl Config {
     pub(super) fn new(
@@ -64,18 +50,6 @@ impl Config {
         if secret.backup_key().is_some() {
             set("backup-key", absolute(&arguments.dir.join("backup-key"))?);
         }
-        if let Some(mount) = &arguments.mount {
-            if secret.config.get("mode") == Some(&"statement".into()) {
-                return Err("--mount requires page mode, but the mode is statement".to_owned());
-            }
-            set("mount", absolute(mount)?);
-        }
-        if arguments.mount_user.is_some() {
-            set("mount-mode", "0660".to_owned());
-        }
-        if let Some(begin) = &arguments.mount_begin {
-            set("mount-begin", begin.clone());
-        }
         set("mount-reads", "lease".to_owned());
         match arguments.others(&raft.to_string())? {
             others if others.is_empty() => config.insert("join-only".to_owned(), true.into()),
@@ -92,6 +66,16 @@ impl Config {
         read_file(&path)?.parse().map(Self).map_err(invalid)
     }
 
+    /// Stores the changes since [`read`](Self::read), and keeps the operator's comments.
+    pub(super) fn update(&self, directory: &Path) -> Result<(), String> {
+        let path = directory.join(CONFIG);
+        files::replace(&path, &edit(&read_file(&path)?, &self.0))
+    }
+
+    pub(super) fn set(&mut self, key: &str, value: impl Into<toml::Value>) {
+        self.0.insert(key.to_owned(), value.into());
+    }
+
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key)?.as_str()
     }
@@ -99,5 +83,38 @@ impl Config {
     pub(super) fn require(&self, key: &str) -> Result<&str, String> {
         self.get(key)
             .ok_or_else(|| format!("{CONFIG} lacks {key}, which sqlrep init needs"))
+    }
+}
+
+/// Returns a text with the keys of `wanted`, and with as many lines of `old` as possible.
+fn edit(old: &str, wanted: &Table) -> String {
+    let is_outdated = |line: &str| {
+        let entries = line.parse::<Table>().unwrap_or_default();
+        (entries.iter()).any(|(key, value)| wanted.get(key) != Some(value))
+    };
+    let kept = Vec::from_iter(old.lines().filter(|line| !is_outdated(line))).join("\n");
+    let present = kept.parse::<Table>().unwrap_or_default();
+    let mut added = wanted.clone();
+    added.retain(|key, _| !present.contains_key(key));
+    let edited = format!("{kept}\n{added}");
+    // An outdated value that spans several lines can't be removed in this way.
+    match edited.parse::<Table>() {
+        Ok(result) if result == *wanted => edited,
+        _ => wanted.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edit_keeps_comments_and_never_an_outdated_value() {
+        let wanted: Table = "a = 1\nc = 4\nd = 5".parse().unwrap();
+        assert_eq!(
+            edit("# Why\r\na = 1 # Because\r\nb = 2\r\nc = 3", &wanted),
+            "# Why\na = 1 # Because\nc = 4\nd = 5\n"
+        );
+        assert_eq!(edit("a = 1\nb = [\n2]", &wanted), wanted.to_string());
     }
 }

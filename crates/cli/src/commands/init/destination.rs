@@ -1,8 +1,8 @@
 //! Looks at a backup's destination, so that a mistake is reported before any file is written.
 
-use super::config::{absolute, read_file};
+use super::files::absolute;
 use super::names::SECRET;
-use crate::commands::backups::variable;
+use crate::commands::backups::{node_variables, variable};
 use crate::commands::node::{FirstStart, FormError};
 use crate::output::terminal;
 use sqlrep_backup::databases::read_manifest;
@@ -12,9 +12,6 @@ use sqlrep_env::Env;
 use std::path::Path;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
-
-/// The variables of the systemd service.
-const SERVICE_VARIABLES: &str = "/etc/sqlrep.env";
 
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -40,14 +37,14 @@ pub(super) fn check(
         (_, Some(url)) => url,
         _ => return Ok(()),
     };
-    let lookup = variables(is_service)?;
+    let lookup = node_variables(is_service)?;
     let is_join = matches!(first, FirstStart::Join(_));
     let inspect = async {
         let key = key.map(|key| BackupKey::parse(key, "")).transpose()?;
         let store = Destination::parse(url, &lookup)?
             .with_key(key.as_ref())
             .open()?;
-        if *first == FirstStart::Form {
+        if first.is_new_cluster() {
             return Ok(match list_files(&*store).await?.is_empty() {
                 true => Ok(()),
                 false => Err(FormError::HasBackup(store.name()).to_string()),
@@ -80,7 +77,7 @@ pub(super) fn check(
 
 /// Returns what the backup at `url` needs each of the identities in `keys` for.
 pub(super) fn key_uses(url: &str, keys: &str, is_service: bool) -> Result<Vec<KeyUse>, String> {
-    let lookup = variables(is_service)?;
+    let lookup = node_variables(is_service)?;
     let uses = runtime()?.block_on(async {
         let key = BackupKey::parse(keys, "")?;
         let store = Destination::parse(url, &lookup)?
@@ -89,24 +86,6 @@ pub(super) fn key_uses(url: &str, keys: &str, is_service: bool) -> Result<Vec<Ke
         rotation::key_uses(&store, Env::real().clock).await
     });
     uses.map_err(|error| error.to_string())
-}
-
-/// Returns a function that looks up the node's environment variables.
-fn variables(is_service: bool) -> Result<impl Fn(&str) -> Option<String>, String> {
-    let has_file = is_service && Path::new(SERVICE_VARIABLES).exists();
-    let file = has_file
-        .then(|| read_file(SERVICE_VARIABLES))
-        .transpose()?
-        .unwrap_or_default();
-    Ok(move |name: &str| {
-        let value = file
-            .lines()
-            .rev()
-            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
-        value
-            .map(|it| it.trim_matches(['"', '\'']).to_owned())
-            .or_else(|| variable(name))
-    })
 }
 
 fn runtime() -> Result<Runtime, String> {

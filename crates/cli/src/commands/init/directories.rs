@@ -2,9 +2,9 @@
 
 use super::arguments::InitArguments;
 use super::config::Config;
-use super::files;
+use super::files::failed;
+use super::systemd::{self, quote};
 use std::fs::{self, Permissions};
-use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,10 +15,10 @@ const SERVICE_USER: &str = "sqlrep";
 const WRITABLE: [&str; 3] = ["/var/lib/sqlrep", "/run/sqlrep", "/srv"];
 const HIDDEN: [&str; 4] = ["/home", "/root", "/tmp", "/var/tmp"];
 
-const DROP_INS: &str = "/etc/systemd/system/sqlrep.service.d";
+const DROP_IN: &str = "sqlrep.service.d/init.conf";
 
 /// Returns a user's ID and primary group. `id` also knows the users of a directory service.
-fn look_up(name: &str) -> Result<(u32, u32), String> {
+pub(super) fn look_up(name: &str) -> Result<(u32, u32), String> {
     let id = |flag: &str| {
         let output = Command::new("id").args([flag, "--", name]).output();
         let output = output.map_err(|error| format!("failed to run id: {error}"))?;
@@ -28,17 +28,13 @@ fn look_up(name: &str) -> Result<(u32, u32), String> {
     Ok((id("-u")?, id("-g")?))
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("failed to set up {}: {error}", path.display())
-}
-
 /// The directories of a configuration.
 pub(super) struct Directories {
     pub(super) data: PathBuf,
     mount: Option<PathBuf>,
     backup: Option<PathBuf>,
     /// The user and group of the service, if root configures it. A container may lack them.
-    service: Option<(u32, u32)>,
+    pub(super) service: Option<(u32, u32)>,
 }
 
 impl Directories {
@@ -74,8 +70,8 @@ impl Directories {
         fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed(path))
     }
 
-    /// Sets up a new machine. Returns what the operator has to know.
-    pub(super) fn prepare(&self, application: Option<&str>) -> Result<Vec<String>, String> {
+    /// Sets up the directory of a mount without a service. Returns what the operator has to know.
+    pub(super) fn prepare_mount(&self, application: Option<&str>) -> Result<Vec<String>, String> {
         let mut notes = Vec::new();
         if let Some(directory) = &self.mount {
             let ids = application.map(look_up).transpose()?;
@@ -92,13 +88,18 @@ impl Directories {
                 ));
             }
         }
-        if self.service.is_some() {
-            for path in [&self.data].into_iter().chain(&self.backup) {
-                self.create(path)?;
-            }
-            notes.extend(self.open_sandbox()?);
-        }
         Ok(notes)
+    }
+
+    /// Sets up the node's own directories. Returns what the operator has to know.
+    pub(super) fn prepare(&self) -> Result<Vec<String>, String> {
+        if self.service.is_none() {
+            return Ok(Vec::new());
+        }
+        for path in [&self.data].into_iter().chain(&self.backup) {
+            self.create(path)?;
+        }
+        self.open_sandbox()
     }
 
     /// The setgid bit gives the mount's files the application's group.
@@ -133,18 +134,12 @@ impl Directories {
                     "The systemd service can't reach {text}; use a path in /srv."
                 ));
             } else if !WRITABLE.iter().any(|it| path.starts_with(it)) {
-                let quoted = text
-                    .replace('\\', "\\\\")
-                    .replace('"', "\\\"")
-                    .replace('%', "%%");
-                lines.push(format!("ReadWritePaths=\"-{quoted}\"\n"));
+                lines.push(format!("ReadWritePaths={}\n", quote(&format!("-{text}"))));
             }
         }
         if !lines.is_empty() {
-            let file = Path::new(DROP_INS).join("init.conf");
-            fs::create_dir_all(DROP_INS).map_err(failed(&file))?;
-            files::replace(&file, &format!("[Service]\n{}", lines.concat()))?;
-            fs::set_permissions(&file, Permissions::from_mode(0o644)).map_err(failed(&file))?;
+            let text = format!("[Service]\n{}", lines.concat());
+            systemd::install(DROP_IN, &text)?;
         }
         Ok(notes)
     }

@@ -1,9 +1,28 @@
-//! Creates the files of a configuration, either all of them or none.
+//! Reads the files of a configuration, and creates either all of them or none.
 
+use sqlrep_access::read_text;
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
+
+const BYTES_MAX: u64 = 1 << 20;
+
+/// Returns an absolute path as text, because a service runs in another working directory.
+pub(super) fn absolute(path: &Path) -> Result<String, String> {
+    let invalid = |why: String| format!("invalid path {}: {why}", path.display());
+    let whole = std::path::absolute(path).map_err(|error| invalid(error.to_string()))?;
+    let text = whole.into_os_string().into_string();
+    text.map_err(|_| invalid("a configuration file can hold only UTF-8".to_owned()))
+}
+
+pub(super) fn read_file(path: impl AsRef<Path>) -> Result<String, String> {
+    read_text(path.as_ref(), BYTES_MAX).map_err(|error| error.to_string())
+}
+
+pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("failed to set up {}: {error}", path.display())
+}
 
 /// Who needs a file, apart from its owner.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,9 @@
 //! `sqlrep init certificate` and `sqlrep init secret`, which update a configured machine.
 
+use super::application::{Application, Record};
 use super::arguments::Place;
-use super::config::{Config, read_file};
+use super::config::Config;
+use super::files::read_file;
 use super::names::{ADMIN, AUTHORITY, PASSWORD, SECRET};
 use super::secret::{Backup, ClusterSecret};
 use super::{files, identities};
@@ -51,6 +53,32 @@ pub(super) fn run(place: &Place, certificate: Option<(&[String], u32)>) -> Resul
         "{text}Updated {}. Replace your saved copy with it.\n",
         file.display()
     ))
+}
+
+/// Puts the application into the machine's own secret, if it has one. Returns what the operator has
+/// to do about that.
+pub(super) fn store_application(
+    directory: &Path,
+    application: Option<&Application>,
+) -> Result<Option<String>, String> {
+    let file = directory.join(SECRET);
+    if !file.exists() {
+        return Ok(application.map(|_| {
+            format!(
+                "Add the application to your saved {SECRET}:\n  sqlrep init secret --secret FILE"
+            )
+        }));
+    }
+    let mut secret = ClusterSecret::read(&file)?;
+    if secret.application.as_ref() == application {
+        return Ok(None);
+    }
+    secret.application = application.cloned();
+    files::replace(&file, &secret.encode())?;
+    Ok(Some(format!(
+        "Updated {}. Replace your saved copy with it.",
+        file.display()
+    )))
 }
 
 /// Reads the secret that a command updates.
@@ -159,6 +187,10 @@ pub(super) fn refresh(
             url: config.get("backup").unwrap_or_default().to_owned(),
             key: keys,
         });
+    }
+    // A machine that runs only a node leaves the others' application in the secret.
+    if let Some(application) = Record::read(directory)?.and_then(|it| it.application) {
+        secret.application = Some(application);
     }
     secret.config = config.0.clone();
     secret.config.retain(|key, _| SHARED_KEYS.contains(&key));

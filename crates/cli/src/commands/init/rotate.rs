@@ -3,7 +3,8 @@
 //! Invariant: only `--prune` removes a key, and only after it has read the backup.
 
 use super::arguments::{KeyChange, Place};
-use super::config::{Config, read_file};
+use super::config::Config;
+use super::files::read_file;
 use super::identities::{combine, merge, public_keys, without};
 use super::names::SECRET;
 use super::renew::{read_own_secret, read_saved_secret, refresh};

@@ -1,5 +1,6 @@
 //! The cluster secret: everything that the machines of a cluster share, as one line of text.
 
+use super::application::Application;
 use super::authority::Authority;
 use super::names::ADMIN;
 use base64::Engine;
@@ -12,6 +13,10 @@ use std::path::Path;
 
 /// Identifies the format, which `docs/internals/formats.md` specifies.
 const PREFIX: &str = "sqlrep1-";
+
+/// The format with an application. Earlier releases must reject it, because they would set up a
+/// machine whose application writes to a local file.
+const APPLICATION_PREFIX: &str = "sqlrep2-";
 
 const BYTES_MAX: u64 = 4 << 20;
 
@@ -34,6 +39,9 @@ pub(super) struct ClusterSecret {
     /// The keys of the configuration that all machines need.
     #[serde(default)]
     pub(super) config: toml::Table,
+    /// The service that every machine runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) application: Option<Application>,
 }
 
 /// A text is empty if the configuration lacks it.
@@ -42,6 +50,10 @@ pub(super) struct Backup {
     pub(super) url: String,
     /// The text of an age identity file.
     pub(super) key: String,
+}
+
+fn without_prefix(text: &str) -> Option<&str> {
+    (text.strip_prefix(PREFIX)).or_else(|| text.strip_prefix(APPLICATION_PREFIX))
 }
 
 impl ClusterSecret {
@@ -61,6 +73,7 @@ impl ClusterSecret {
             names: BTreeSet::new(),
             users: None,
             config: toml::Table::new(),
+            application: None,
         })
     }
 
@@ -83,12 +96,16 @@ impl ClusterSecret {
 
     pub(super) fn encode(&self) -> String {
         let json = serde_json::to_vec(self).expect("strings serialize to JSON");
-        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(json))
+        let prefix = match self.application {
+            Some(_) => APPLICATION_PREFIX,
+            None => PREFIX,
+        };
+        format!("{prefix}{}", URL_SAFE_NO_PAD.encode(json))
     }
 
     pub(super) fn read(file: &Path) -> Result<Self, String> {
         // An error must not quote a secret that was given in place of its file.
-        if file.to_string_lossy().starts_with(PREFIX) && !file.exists() {
+        if without_prefix(&file.to_string_lossy()).is_some() && !file.exists() {
             return Err(
                 "--secret takes a file, because other users can read command lines; use - \
                         to paste the secret into standard input"
@@ -106,9 +123,10 @@ impl ClusterSecret {
     /// Ignores white space, which a terminal or a mail program may have added.
     fn decode(text: &str) -> Result<Self, String> {
         let text: String = text.split_whitespace().collect();
-        let Some(encoded) = text.strip_prefix(PREFIX) else {
+        let Some(encoded) = without_prefix(&text) else {
             return Err(format!(
-                "expected the file cluster-secret, which begins with {PREFIX}"
+                "expected the file cluster-secret, which begins with {PREFIX} or \
+                 {APPLICATION_PREFIX}"
             ));
         };
         let json = URL_SAFE_NO_PAD.decode(encoded).ok();

@@ -26,6 +26,17 @@ pub(crate) struct MountArguments {
     /// First create the named databases of the mounts, unless they exist
     #[arg(long)]
     pub(super) create_databases: bool,
+    /// Keep the daemon's files in this directory, and only a link at PATH, which may then be on
+    /// storage that all machines share. Give the same directory everywhere [default: next to PATH]
+    #[arg(long, value_name = "DIR")]
+    pub(super) local_dir: Option<PathBuf>,
+    /// The socket of `sqlrep fuse-helper`, which mounts for a daemon in a sandbox
+    #[arg(long, value_name = "SOCKET", requires = "local_dir", hide = true)]
+    pub(super) helper: Option<PathBuf>,
+    /// Run the application as this user, without capabilities. The daemon must run as root. The
+    /// group defaults to the user's number, and further groups are supplementary
+    #[arg(long, value_name = "UID[:GID,...]", requires = "command")]
+    pub(super) user: Option<super::user::User>,
     /// The application and its arguments [default: run until stopped]
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) command: Vec<OsString>,

@@ -1,4 +1,5 @@
-//! `--create-databases`, for installations in which nobody runs `sqlrep db create`.
+//! Waits for the mounts of a node that is starting, and creates their databases for installations
+//! in which nobody runs `sqlrep db create`.
 
 use sqlrep_extension::Error;
 use sqlrep_extension::direct::{create_database, read_marker};
@@ -20,6 +21,24 @@ async fn wait_for_marker(path: &Path) -> Result<Marker, Error> {
         tokio::time::sleep(PAUSE).await;
     }
     read_marker(path)
+}
+
+/// Waits for as long as an application would until the node serves the mounts.
+#[cfg(target_os = "linux")]
+pub(crate) fn wait_until_served(mounts: &[PathBuf]) -> Result<(), String> {
+    let runtime = Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.map_err(|error| format!("failed to start a runtime: {error}"))?;
+    for path in mounts {
+        let marker = runtime.block_on(wait_for_marker(path));
+        let greeted = marker.and_then(|mut it| sqlrep_extension::direct::greet(&mut it));
+        greeted.map_err(|error| {
+            format!(
+                "failed to use the marker {}: {error}; it must be a mount of a running node",
+                path.display()
+            )
+        })?;
+    }
+    Ok(())
 }
 
 /// Creates the named databases of `mounts` that don't exist.

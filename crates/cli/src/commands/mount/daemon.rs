@@ -1,9 +1,9 @@
 //! Keeps the file systems mounted for as long as their command runs, or until a signal arrives.
 
 use super::arguments::MountArguments;
-use crate::supervisor::{Lease, Outcome, Subject, Supervisor, check_program};
+use crate::supervisor::{Lease, Outcome, Reporter, Subject, Supervisor, check_program};
 use futures_util::future::LocalBoxFuture;
-use sqlrep_fuse::Mount;
+use sqlrep_fuse::{Mount, MountOptions};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ struct Daemon<'a> {
     /// The marker and the application's path of each mount.
     pairs: &'a [[PathBuf; 2]],
     mounts: Arc<Vec<Mount>>,
+    reporter: Option<&'a Reporter>,
 }
 
 pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome {
@@ -25,12 +26,26 @@ pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome
     if arguments.create_databases {
         super::create_databases(&markers)?;
     }
+    if arguments.user.is_some() && !rustix::process::geteuid().is_root() {
+        return Err("only root can use --user; omit it, or run the daemon as root".into());
+    }
+    let options = MountOptions {
+        is_singleton: arguments.singleton.is_some(),
+        local_directory: arguments.local_dir.clone(),
+        helper: arguments.helper.clone(),
+        owner: arguments.user.as_ref().map(|user| (user.id, user.group)),
+    };
+    // The mounts look for unreplicated files themselves, once their moves have ended.
+    let reporter = (arguments.local_dir.is_some())
+        .then(|| Reporter::start(pairs, Vec::new()))
+        .transpose()?;
     let start = || {
-        let mounts = Mount::start_all(pairs, arguments.singleton.is_some()).map(Arc::new);
+        let mounts = Mount::start_all(pairs, &options).map(Arc::new);
         mounts.map(|mounts| Daemon {
             arguments,
             pairs,
             mounts,
+            reporter: reporter.as_ref(),
         })
     };
     let lease = match &arguments.singleton {
@@ -84,7 +99,19 @@ impl Subject for Daemon<'_> {
         let (program, rest) = self.arguments.command.split_first()?;
         let mut command = Command::new(program);
         command.args(rest);
+        if let Some(user) = &self.arguments.user {
+            user.apply_to(&mut command);
+        }
+        if let Some(reporter) = self.reporter {
+            reporter.program_starts();
+        }
         Some(command)
+    }
+
+    fn on_stopped(&self) {
+        if let Some(reporter) = self.reporter {
+            reporter.program_has_ended();
+        }
     }
 
     fn on_started(&self) {

@@ -9,7 +9,7 @@ use sqlrep_backup::list_files;
 use sqlrep_node::directory::is_used;
 use sqlrep_server::{Seed, ServerOptions};
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -19,6 +19,9 @@ pub(crate) enum FirstStart {
     Restore(String),
     /// Join through these addresses, instead of those in the configuration.
     Join(Vec<String>),
+    /// Form a cluster from the SQLite files at these paths of the node's mounts.
+    #[serde(rename = "move-in")]
+    MoveIn(Vec<PathBuf>),
 }
 
 /// The reason why a new cluster isn't formed.
@@ -39,19 +42,36 @@ pub(crate) enum FormError {
 impl FirstStart {
     pub(crate) const FILE: &str = "first-start";
 
-    /// Reads the instruction, if there is one, and applies it to `arguments`.
-    pub(super) fn apply(arguments: &mut NodeArguments) -> Result<Option<Self>, String> {
+    /// Returns whether the instruction begins a cluster that continues no other.
+    pub(crate) const fn is_new_cluster(&self) -> bool {
+        matches!(self, Self::Form | Self::MoveIn(_))
+    }
+
+    /// Reads the instruction in a data directory, if there is one.
+    pub(crate) fn read(directory: &Path) -> Result<Option<Self>, String> {
+        let path = directory.join(Self::FILE);
         // The node reports a directory that it can't read.
-        let path = arguments.data_dir.as_ref().map(|it| it.join(Self::FILE));
-        let Some(path) = path.filter(|path| path.exists()) else {
+        if !path.exists() {
             return Ok(None);
-        };
+        }
         let failed =
             |error: &dyn std::fmt::Display| format!("failed to read {}: {error}", path.display());
         let text = std::fs::read(&path).map_err(|error| failed(&error))?;
-        let this: Self = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
+        serde_json::from_slice(&text).map_err(|error| failed(&error))
+    }
+
+    /// Reads the instruction, if there is one, and applies it to `arguments`.
+    pub(super) fn apply(arguments: &mut NodeArguments) -> Result<Option<Self>, String> {
+        let directory = arguments.data_dir.as_deref();
+        let Some(this) = directory.map(Self::read).transpose()?.flatten() else {
+            return Ok(None);
+        };
         match &this {
             Self::Form => arguments.join_only = None,
+            Self::MoveIn(files) => {
+                arguments.join_only = None;
+                arguments.init_from.clone_from(files);
+            }
             Self::Restore(url) => {
                 arguments.restore_from = Some(url.clone());
                 (arguments.join, arguments.bootstrap_expect) = (Vec::new(), None);
@@ -74,7 +94,7 @@ impl FirstStart {
             node.forms_alone() && node.backup_takeover.is_empty() && !is_used(&node.directory);
         match (self, &mut options.seed, &node.backup) {
             (Self::Restore(_), Some(Seed::Backup { may_be_empty, .. }), _) => *may_be_empty = false,
-            (Self::Form, None, Some(backup)) if is_new => {
+            (Self::Form, None, Some(backup)) | (Self::MoveIn(_), _, Some(backup)) if is_new => {
                 let files = list_files(&*backup.store).await;
                 if !files
                     .map_err(|error| FormError::Unchecked(error.to_string()))?
@@ -102,14 +122,19 @@ impl FirstStart {
 
 #[cfg(test)]
 mod tests {
-    use super::FirstStart::{Form, Join, Restore};
+    use super::FirstStart::{Form, Join, MoveIn, Restore};
 
     #[test]
     fn encoding_is_stable() {
-        let all = [Form, Restore("/a".to_owned()), Join(vec!["b:1".to_owned()])];
+        let all = [
+            Form,
+            Restore("/a".to_owned()),
+            Join(vec!["b:1".to_owned()]),
+            MoveIn(vec!["/c".into()]),
+        ];
         assert_eq!(
             serde_json::to_string(&all).unwrap(),
-            r#"["form",{"restore":"/a"},{"join":["b:1"]}]"#
+            r#"["form",{"restore":"/a"},{"join":["b:1"]},{"move-in":["/c"]}]"#
         );
     }
 }

@@ -1,5 +1,6 @@
 //! Machines that `sqlrep init` has set up. `docs/operating/rehearsal.md` covers a whole life.
 
+mod applications;
 mod machines;
 mod restores;
 mod secrets;

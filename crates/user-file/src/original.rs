@@ -9,11 +9,13 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE as NO_CHECKPOINT;
+use rustix::fs::{OFlags, fcntl_setfl};
 use sqlrep_file_format::header::{CHANGE_COUNTER, MAGIC, VERSION_VALID_FOR};
-use sqlrep_user_file::paths::{remove_if_exists, with_suffix};
-use sqlrep_user_file::{Unknown, check_writers, has_hot_journal};
 use tempfile::NamedTempFile;
+
+use crate::paths::{SIDE_FILES, remove_if_exists, sync_parent, with_suffix};
+use crate::{Unknown, check_writers, has_hot_journal};
 
 /// The name of the copy until it is complete and the cluster has the database.
 const DRAFT: &str = "original";
@@ -24,8 +26,8 @@ const TOMBSTONE: &[u8; MAGIC.len()] = b"Moved by sqlrep\n";
 
 fn open(path: &Path, writes: bool) -> io::Result<File> {
     let mut options = File::options();
-    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-    (options.read(true).write(writes).custom_flags(flags.bits())).open(path)
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    (options.read(true).write(writes).custom_flags(flags)).open(path)
 }
 
 /// Returns the first bytes of the regular file at `path`, or none if there is no such file.
@@ -44,8 +46,8 @@ fn header(file: &File) -> io::Result<Vec<u8>> {
     Ok(header)
 }
 
-/// Returns whether a move has begun to [retire](Original::retire) the file at `path`.
-pub(crate) fn has_tombstone(path: &Path) -> io::Result<bool> {
+/// Returns whether a move has begun to [replace](Original::replace) the file at `path`.
+pub fn has_tombstone(path: &Path) -> io::Result<bool> {
     Ok(read_header(path)? == TOMBSTONE)
 }
 
@@ -59,15 +61,15 @@ fn set_change_counter(file: &File, is_inverted: bool) -> io::Result<()> {
 }
 
 /// Closing any descriptor of the file drops SQLite's locks, so this must outlive them.
-pub(crate) struct Original<'a> {
+pub struct Original<'a> {
     path: &'a Path,
     /// A read-only descriptor, which doesn't count as a writer.
     file: File,
 }
 
 impl<'a> Original<'a> {
-    /// Fails if the file is open for writing, or couldn't be [retired](Self::retire).
-    pub(crate) fn open(path: &'a Path) -> io::Result<Self> {
+    /// Fails if the file is open for writing, or couldn't be [replaced](Self::replace).
+    pub fn open(path: &'a Path) -> io::Result<Self> {
         let file = open(path, false)?;
         let original = Self { path, file };
         original.check_writers()?;
@@ -98,7 +100,7 @@ impl<'a> Original<'a> {
 
     /// Returns whether SQLite may open the file, which deletes side files that it takes for its
     /// own. An interrupted first transaction can leave a header of zeros, and a journal.
-    pub(crate) fn may_be_database(&self) -> io::Result<bool> {
+    pub fn may_be_database(&self) -> io::Result<bool> {
         let header = header(&self.file)?;
         if header.is_empty() || header.starts_with(MAGIC) {
             return Ok(true);
@@ -107,7 +109,7 @@ impl<'a> Original<'a> {
     }
 
     /// Returns a synced copy in `directory`, with the file's owner and mode as far as possible.
-    pub(crate) fn copy_into(&self, directory: &Path) -> io::Result<NamedTempFile> {
+    pub fn copy_into(&self, directory: &Path) -> io::Result<NamedTempFile> {
         remove_if_exists(&directory.join(DRAFT))?;
         let mut builder = tempfile::Builder::new();
         let draft = builder.prefix(DRAFT).rand_bytes(0).tempfile_in(directory)?;
@@ -133,7 +135,7 @@ impl<'a> Original<'a> {
         let mut file = self.open_for_writing()?;
         if was_empty {
             // A program that ignores locks may just have committed. SQLite ignores what follows.
-            fcntl(&file, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
+            fcntl_setfl(&file, OFlags::APPEND)?;
             return file.write_all(TOMBSTONE);
         }
         file.write_all(TOMBSTONE)?;
@@ -165,7 +167,7 @@ impl<'a> Original<'a> {
     }
 
     /// Removes the tombstone that a failed or interrupted move has left, if there is one.
-    pub(crate) fn revive(&self) -> io::Result<()> {
+    pub fn revive(&self) -> io::Result<()> {
         if self.is_retired(None)? {
             // A transaction from before the tombstone could commit just before the truncation.
             self.check_writers()?;
@@ -182,10 +184,33 @@ impl<'a> Original<'a> {
         file.sync_all()
     }
 
+    /// Lets `replace` put another file at the path, unless a program has come to write to the
+    /// database during the move. `locked` is the result of [`lock`](crate::lock).
+    pub fn replace(
+        &self,
+        copy: Option<&File>,
+        locked: rusqlite::Connection,
+        replace: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        // Closing would otherwise delete the WAL, along with the commits of such a program.
+        (locked.set_db_config(NO_CHECKPOINT, true)).map_err(io::Error::other)?;
+        // Closing looks at the path, and this process must not follow a link there.
+        let unlock = || locked.close().map_err(|(_, error)| io::Error::other(error));
+        self.retire(copy, unlock, replace)
+    }
+
+    /// Deletes the side files of the replaced database, and makes its replacement durable.
+    pub fn clean_up(&self) -> io::Result<()> {
+        for suffix in SIDE_FILES {
+            remove_if_exists(&with_suffix(self.path, suffix))?;
+        }
+        sync_parent(self.path)
+    }
+
     /// Makes every connection to the locked file fail, and then calls `replace`, which must take
     /// the path from it. In the other order, an interruption would leave a usable file without a
     /// name. Fails, and keeps the data, unless the file equals `copy`, or is empty without one.
-    pub(crate) fn retire(
+    fn retire(
         &self,
         copy: Option<&File>,
         unlock: impl FnOnce() -> io::Result<()>,

@@ -1,0 +1,118 @@
+//! The cluster that an application's databases move into or out of.
+
+use crate::client::profile::FILE_NAME;
+use crate::client::remote::NodeAddress;
+use crate::client::{Client, ClientError, path_segment};
+use crate::commands::{activity, db, files};
+use crate::output::json::text_at;
+use serde_json::json;
+use std::io;
+use std::path::Path;
+
+/// Decides what becomes of a database that exists on this machine.
+pub(in crate::commands::init) enum Cluster {
+    /// This machine's node will form it, from the application's files.
+    New,
+    /// It has its data from elsewhere, and can't be reached yet.
+    Foreign,
+    /// This machine's node is a member.
+    Running(Box<Member>),
+}
+
+impl Cluster {
+    /// Fails unless a database at `path` can become the one with this `name`.
+    pub(super) fn check_accepts(&self, path: &Path, name: Option<&str>) -> Result<(), String> {
+        let why = match self {
+            Self::New => return Ok(()),
+            Self::Running(member) if !member.has_data(name)? => return Ok(()),
+            Self::Running(_) => "the cluster already has data",
+            Self::Foreign => "this machine gets its data from the cluster",
+        };
+        Err(format!(
+            "{} exists, but {why}, so nothing was changed. Move the file away, with any -wal or \
+             -journal file, and repeat the command. If it is to replace the cluster's database, \
+             run sqlrep load afterwards",
+            path.display()
+        ))
+    }
+}
+
+/// The administrator's connection to a cluster.
+pub(in crate::commands::init) struct Member(Client);
+
+fn failed(error: ClientError) -> String {
+    format!("this needs the cluster: {error}")
+}
+
+impl Member {
+    /// Contacts no node yet.
+    pub(in crate::commands::init) fn of(directory: &Path) -> Result<Self, String> {
+        NodeAddress::client_of_profile(directory.join(FILE_NAME)).map(Self)
+    }
+
+    fn database(&self, name: Option<&str>) -> Client {
+        let client = self.0.unlimited();
+        match name {
+            Some(name) => client.with_database(name),
+            None => client,
+        }
+    }
+
+    fn exists(&self, name: &str) -> Result<bool, String> {
+        let all = self.0.json("/v1/databases").map_err(failed)?;
+        let names = all["names"].as_array();
+        Ok(names.is_some_and(|names| names.iter().any(|it| it == name)))
+    }
+
+    fn has_data(&self, name: Option<&str>) -> Result<bool, String> {
+        if name.map(|name| self.exists(name)).transpose()? == Some(false) {
+            return Ok(false);
+        }
+        let query = json!(["SELECT 1 FROM sqlite_schema LIMIT 1"]);
+        let results = self
+            .database(name)
+            .limited()
+            .request(&query, "linearizable");
+        match results.map_err(failed)?.pop() {
+            Some(result) if result.error.is_none() => Ok(!result.values.is_empty()),
+            result => {
+                let why = result.and_then(|it| it.error).unwrap_or_default();
+                Err(failed(ClientError::Rejected(why)))
+            }
+        }
+    }
+
+    /// Creates a named database unless it exists.
+    pub(super) fn create(&self, name: &str) -> Result<(), String> {
+        if self.exists(name)? {
+            return Ok(());
+        }
+        let setting = json!({ "databases": "true" });
+        self.0.change("/settings", &setting).map_err(failed)?;
+        let path = format!("{}/{}/create", db::PATH, path_segment(name));
+        self.0
+            .send_command("POST", &path, &json!({}))
+            .map_err(failed)
+    }
+
+    pub(super) fn load(&self, name: Option<&str>, file: &Path) -> io::Result<()> {
+        files::restore(&self.database(name), file).map_err(io::Error::other)
+    }
+
+    pub(super) fn export(&self, name: Option<&str>, file: &Path) -> io::Result<()> {
+        files::save(&self.database(name), file, false).map_err(io::Error::other)
+    }
+
+    /// Returns a node on which one of the `databases` is in use, or may be at any moment.
+    pub(super) fn find_user(&self, databases: &[Option<&str>]) -> Result<Option<String>, String> {
+        let all = self.0.json("/v1/mounts").map_err(failed)?;
+        activity::warn_about_missing(&all, "the mounts");
+        let mut mounts = all["mounts"].as_array().into_iter().flatten();
+        let used = mounts.find(|mount| {
+            let state = mount["application"]["state"].as_str();
+            databases.contains(&mount["database"].as_str())
+                && (mount["connections"] != 0 || state.is_some_and(|it| it != "stopped"))
+        });
+        Ok(used.map(|mount| text_at(mount, "/node")))
+    }
+}
