@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import PurePath
 
 from commands import DEPLOY, check_time, run, until
-from programs import PROGRAMS
+from programs import PROGRAMS, directory_of
 from release import Release
 from writes import FAILOVER_SECONDS
 
@@ -65,7 +65,10 @@ def drain(release: Release) -> None:
 
 
 def kill(release: Release) -> None:
+    upload = f"{directory_of(release.name)}/{uuid.uuid4().hex}"
+    run(*release.enter(release.active(), "app"), "tee", upload, stdin="kept")
     _lose_machine(release, "kill", "start")
+    assert run(*release.enter(release.active(), "app"), "cat", upload) == "kept"
 
 
 def partition(release: Release) -> None:

@@ -1,5 +1,7 @@
 """The applications, as the chart's value `app`."""
 
+import uuid
+from pathlib import PurePath
 from typing import Any
 
 # Two versions of one image, which has both programs.
@@ -14,13 +16,15 @@ PROGRAMS: dict[str, dict[str, Any]] = {
         "port": 8080,
         "databases": ["/pb_data/data.db", "/pb_data/auxiliary.db"],
         "fuse": True,
+        "user": 4711,
     },
     "isso": {
         "image": IMAGES[0],
         "command": ["gunicorn", "--bind=0.0.0.0:8080", "--preload", "isso.run"],
         "port": 8080,
         "databases": ["/data/comments.db"],
-        "securityContext": {"runAsUser": 4711, "runAsGroup": 4711, "readOnlyRootFilesystem": True},
+        "user": 4711,
+        "securityContext": {"readOnlyRootFilesystem": True},
         "env": [{"name": "UPLOADS", "value": "/data/uploads"}],
         "resources": {"requests": {"cpu": "100m"}, "limits": {"memory": "256Mi"}},
         "readinessProbe": {"httpGet": {"path": "/info", "port": 8080}, "periodSeconds": 3},
@@ -29,3 +33,18 @@ PROGRAMS: dict[str, dict[str, Any]] = {
         "volumeMounts": [{"name": "uploads", "mountPath": "/data/uploads"}],
     },
 }
+
+
+def directory_of(program: str) -> str:
+    return str(PurePath(PROGRAMS[program]["databases"][0]).parent)
+
+
+def on_shared_volume(program: str) -> dict[str, Any]:
+    """Returns the application with its databases' directory on a volume that all pods share."""
+    app = PROGRAMS[program]
+    volume = {"name": "shared", "persistentVolumeClaim": {"claimName": "backup"}}
+    mount = {"name": "shared", "mountPath": directory_of(program), "subPath": uuid.uuid4().hex}
+    return app | {
+        "volumes": [volume, *app.get("volumes", [])],
+        "volumeMounts": [mount, *app.get("volumeMounts", [])],
+    }

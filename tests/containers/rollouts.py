@@ -4,19 +4,39 @@ import math
 from collections.abc import Callable
 
 from commands import run, until
-from programs import IMAGES, PROGRAMS
+from programs import IMAGES, PROGRAMS, directory_of, on_shared_volume
 from release import Release, app_status
 
 
 def install(release: Release) -> None:
-    release.install(app=PROGRAMS[release.name], networkPolicy=True)
+    release.install(app=on_shared_volume(release.name), networkPolicy=True)
     with release.client().writing() as writes:
         release.settle()
     writes.check_none_refused()
     assert not any(app_status(pod)["restartCount"] for pod in release.pods().values())
+    _check_unprivileged(release)
+    _check_shared_directory(release)
     if release.name == "isso":
         script = 'test ! -w /var/tmp && test ! -e /data/node && touch "${UPLOADS:?}/a" && id -u'
         assert run(*release.enter(release.active(), "app"), "sh", "-c", script) == "4711\n"
+
+
+def _check_unprivileged(release: Release) -> None:
+    program = PROGRAMS[release.name]["command"][0]
+    script = 'cat "/proc/$(pgrep -ox "$1")/status"'
+    lines = run(*release.enter(release.active(), "app"), "sh", "-c", script, "sh", program)
+    status = {key: rest for key, *rest in map(str.split, lines.splitlines())}
+    assert status["Uid:"] == status["Gid:"] == ["4711"] * 4, status
+    assert "0" not in status["Groups:"] and status["NoNewPrivs:"] == ["1"], status
+    assert all(int(status[key][0], 16) == 0 for key in ["CapPrm:", "CapEff:", "CapBnd:"]), status
+
+
+def _check_shared_directory(release: Release) -> None:
+    """Checks that every pod sees the same links there, and nothing else of sqlrep's."""
+    find = ["find", directory_of(release.name), "-name", "*.db*", "-printf", "%p %y %l\n"]
+    [seen] = {run(*release.enter(pod, "app"), *find) for pod in release.pods()}
+    kinds = {path: kind for path, kind, *_ in map(str.split, seen.splitlines())}
+    assert kinds == dict.fromkeys(PROGRAMS[release.name]["databases"], "l"), seen
 
 
 def deploy(release: Release) -> None:

@@ -14,14 +14,17 @@ app: {}
   # image: example/notes:2
   # # The image's ENTRYPOINT, followed by its CMD.
   # command: [notes, serve]
-  # # The files that the application opens. Each directory is replaced with an empty one.
+  # # The files that the application opens. Each directory is replaced with an empty one, unless
+  # # volumeMounts has a volume exactly there. All pods may share that volume.
   # databases: [/data/notes.db]
   # # The Service NAME-app has this port. The application must listen on all addresses.
   # port: 8080
   # # false runs an instance in every pod.
   # singleton: true
-  # # true uses FUSE instead of the library, in a privileged container that runs as root.
+  # # true uses FUSE instead of the library, in a privileged container.
   # fuse: false
+  # # The program's UID and GID. With FUSE, it otherwise runs as root, with all capabilities.
+  # user: 1000
   # # false runs only the nodes, for example while you load a database.
   # enabled: true
   # # These have Kubernetes' syntax: env, envFrom, imagePullPolicy, lifecycle, livenessProbe,

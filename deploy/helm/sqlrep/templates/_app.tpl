@@ -3,7 +3,9 @@ The value `app` as JSON, with its defaults, which `helm upgrade --reuse-values` 
 values.yaml. These keys are derived:
   files        each database's `path` in the application, and its `marker` in the node
   names        the names of those files
-  directories  the volume of each directory that has a database
+  isLinked     whether a database's directory is on one of the user's volumes
+  isApart      whether the markers are in a directory of their own
+  directories  the chart's volume for each other directory that has a database
   emptyDirs    the volume of each directory that the chart gives to the application
   targetPort   the pod's port for clients
 */}}
@@ -13,21 +15,33 @@ values.yaml. These keys are derived:
 {{- $files := list -}}
 {{- $names := list -}}
 {{- $directories := dict -}}
+{{- $own := list -}}
+{{- range $app.volumeMounts -}}
+  {{- $own = append $own (clean .mountPath) -}}
+{{- end -}}
+{{- $isLinked := false -}}
 {{- range $app.databases -}}
-  {{- $volume := get $directories (dir .) | default (print "sqlrep-files-" (len $directories)) -}}
-  {{- $_ := set $directories (dir .) $volume -}}
-  {{- $marker := printf "/run/%s/%s" (ternary "sqlrep" $volume $app.fuse) (base .) -}}
+  {{- if has (dir .) $own -}}
+    {{- $isLinked = true -}}
+  {{- else if not (hasKey $directories (dir .)) -}}
+    {{- $_ := set $directories (dir .) (print "sqlrep-files-" (len $directories)) -}}
+  {{- end -}}
+{{- end -}}
+{{- $isApart := or $isLinked $app.fuse -}}
+{{- range $app.databases -}}
+  {{- $marker := printf "/run/%s/%s" (ternary "sqlrep" (get $directories (dir .)) $isApart) (base .) -}}
   {{- $files = append $files (dict "path" . "marker" $marker) -}}
   {{- $names = append $names (base .) -}}
 {{- end -}}
 {{- $emptyDirs := merge dict $directories (dict "/opt/sqlrep" "sqlrep-binary" "/tmp" "sqlrep-tmp") -}}
-{{- if $app.fuse -}}
+{{- if $isApart -}}
   {{- $_ := set $emptyDirs "/run/sqlrep" "sqlrep-mounts" -}}
 {{- end -}}
 {{- if $app.port -}}
   {{- $_ := set $app "targetPort" (ternary 4080 $app.port $app.singleton) -}}
 {{- end -}}
 {{- $derived := dict "files" $files "names" $names "directories" $directories "emptyDirs" $emptyDirs -}}
+{{- $_ := merge $derived (dict "isLinked" $isLinked "isApart" $isApart) -}}
 {{- include "sqlrep.override" (list $app $derived) -}}
 {{- end -}}
 
@@ -38,6 +52,8 @@ values.yaml. These keys are derived:
 {{- if $app.fuse -}}
   {{- /* Without a device plugin, only a privileged container can open /dev/fuse. */ -}}
   {{- $security = dict "privileged" true "runAsUser" 0 "runAsNonRoot" false -}}
+{{- else if $app.user -}}
+  {{- $_ := merge $security (dict "runAsUser" (int $app.user) "runAsGroup" (int $app.user)) -}}
 {{- end -}}
 name: app
 {{ pick $app "image" "imagePullPolicy" "envFrom" "lifecycle" "resources" "workingDir" | toYaml }}
@@ -46,6 +62,14 @@ command:
   - {{ ternary "mount" "run" $app.fuse }}
   {{- if rest $app.files }}
   - --create-databases
+  {{- end }}
+  {{- if $app.isLinked }}
+  - {{ ternary "--local-dir=/opt/sqlrep/fuse" "--marker-dir=/run/sqlrep" $app.fuse }}
+  {{- end }}
+  {{- if and $app.fuse $app.user }}
+  {{- $pod := .Values.podSecurityContext | default dict }}
+  {{- $groups := concat (list $app.user $pod.fsGroup) ($pod.supplementalGroups | default list) }}
+  - --user={{ int $app.user }}:{{ range $at, $it := compact $groups }}{{ if $at }},{{ end }}{{ int $it }}{{ end }}
   {{- end }}
   {{- if $app.singleton }}
   - --singleton=app

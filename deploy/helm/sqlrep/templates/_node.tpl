@@ -134,7 +134,7 @@ volumeMounts:
   {{- if .Values.backup.claimName }}
   - {name: backup, mountPath: /backup}
   {{- end }}
-  {{- if and $app.enabled $app.fuse }}
+  {{- if and $app.enabled $app.isApart }}
   - {name: sqlrep-mounts, mountPath: /run/sqlrep}
   {{- else if $app.enabled }}
   {{- range $directory, $volume := $app.directories }}
