@@ -16,7 +16,7 @@ use crate::tree::Tree;
 use linkage::Linkage;
 use std::env::consts::ARCH;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -88,10 +88,12 @@ fn build(root: &Path, target: &Target, program: Option<&str>) -> TaskResult<()> 
     }
     let (stage, output) = (temporary_directory()?, target_dir(root)?.join("packages"));
     let stage = stage.path();
-    fill_tree(root, target, &program, &stage.join("package/usr"))?;
+    let tree = stage.join("package/usr");
+    fill_tree(root, emulator(target)?.as_deref(), &program, &tree)?;
+    check_libraries(emulator(target)?.as_deref(), &tree)?;
     let mut names = vec![archive(target, stage)?];
     if !target.is_static() {
-        names.push(debian_package(root, stage)?);
+        names.push(debian_package(root, stage, &[])?);
     }
     for name in names {
         copy(&stage.join(&name), &output, "644")?;
@@ -103,7 +105,31 @@ fn build(root: &Path, target: &Target, program: Option<&str>) -> TaskResult<()> 
     Ok(())
 }
 
-fn fill_tree(root: &Path, target: &Target, program: &Path, tree: &Path) -> TaskResult<()> {
+/// Packages any binary that runs on this machine, without the checks and the compression of a
+/// release. Returns the path of the Debian package in `stage`.
+pub(crate) fn package_for_tests(root: &Path, program: &Path, stage: &Path) -> TaskResult<PathBuf> {
+    fill_tree(root, None, program, &stage.join("package/usr"))?;
+    Ok(stage.join(debian_package(root, stage, &["-Znone"])?))
+}
+
+/// Runs the binary in `tree`.
+fn run_sqlrep(emulator: Option<&str>, tree: &Path, words: &[&str]) -> TaskResult<()> {
+    let binary = tree.join("bin/sqlrep").display().to_string();
+    let start = Vec::from_iter(emulator.into_iter().chain([&*binary]));
+    run_in(tree, &[&start, words].concat()).map(drop)
+}
+
+/// The tree has only the library for glibc, but the binary provides both.
+fn check_libraries(emulator: Option<&str>, tree: &Path) -> TaskResult<()> {
+    Linkage::GlibcLibrary.check(&tree.join("lib/libsqlrep.so"))?;
+    let scratch = temporary_directory()?;
+    let library = scratch.path().join("libsqlrep.so");
+    let words = ["library", "--libc", "musl", &library.to_string_lossy()];
+    run_sqlrep(emulator, tree, &words)?;
+    Linkage::MuslLibrary.check(&library)
+}
+
+fn fill_tree(root: &Path, emulator: Option<&str>, program: &Path, tree: &Path) -> TaskResult<()> {
     let binary = tree.join("bin/sqlrep");
     let mut install = Command::new("install");
     run_command("install", install.arg("-D").arg(program).arg(&binary))?;
@@ -113,20 +139,12 @@ fn fill_tree(root: &Path, target: &Target, program: &Path, tree: &Path) -> TaskR
     let mut manual = Command::new("cp");
     manual.arg("-r").arg(root.join("docs"));
     run_command("cp", manual.arg(tree.join("share/doc/sqlrep")))?;
-    let (emulator, binary) = (emulator(target)?, binary.to_string_lossy());
-    let start = Vec::from_iter(emulator.as_deref().into_iter().chain([&*binary]));
-    let sqlrep = |words: &[&str]| run_in(tree, &[&start, words].concat());
-    // The tree has only the library for glibc, but the binary provides both.
-    let scratch = temporary_directory()?;
-    for (libc, linkage, directory) in [
-        ("glibc", Linkage::GlibcLibrary, &*tree.join("lib")),
-        ("musl", Linkage::MuslLibrary, scratch.path()),
-    ] {
-        let library = directory.join("libsqlrep.so");
-        sqlrep(&["library", "--libc", libc, &library.to_string_lossy()])?;
-        linkage.check(&library)?;
-    }
-    sqlrep(&["package-files", "share"])?;
+    run_sqlrep(
+        emulator,
+        tree,
+        &["library", "--libc", "glibc", "lib/libsqlrep.so"],
+    )?;
+    run_sqlrep(emulator, tree, &["package-files", "share"])?;
     run_in(tree, &["gzip", "-9nr", "share/man"])?;
     // The modes must not depend on the umask.
     run_in(tree, &["chmod", "-R", "u=rwX,go=rX", ".."]).map(drop)
@@ -160,7 +178,7 @@ fn dependencies(stage: &Path) -> TaskResult<String> {
     (found.map(str::to_owned)).ok_or(format!("dpkg-shlibdeps found no dependencies: {output}"))
 }
 
-fn debian_package(root: &Path, stage: &Path) -> TaskResult<String> {
+fn debian_package(root: &Path, stage: &Path, flags: &[&str]) -> TaskResult<String> {
     let architecture = run_in(stage, &["dpkg", "--print-architecture"])?;
     let size = run_in(stage, &["du", "-sk", "package"])?;
     let (architecture, size) = (architecture.trim(), size.split('\t').next().unwrap_or("0"));
@@ -185,15 +203,7 @@ fn debian_package(root: &Path, stage: &Path) -> TaskResult<String> {
     }
     fs::write(metadata.join("control"), control).map_err(failed(&metadata))?;
     let file = format!("sqlrep_{VERSION}_{architecture}.deb");
-    run_in(
-        stage,
-        &[
-            "dpkg-deb",
-            "--root-owner-group",
-            "--build",
-            "package",
-            &file,
-        ],
-    )?;
+    let build = ["--root-owner-group", "--build", "package", &file];
+    run_in(stage, &[&["dpkg-deb"], flags, &build].concat())?;
     Ok(file)
 }

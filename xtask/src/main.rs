@@ -29,6 +29,7 @@ mod features;
 mod install;
 mod layers;
 mod licences;
+mod machines;
 mod migrations;
 mod modules;
 mod peers;
@@ -87,6 +88,8 @@ Tests:
   drivers                 test libSQL's drivers
   migrations [--program BINARY] [TOOL...]
                           compare migration tools on sqlrep and on an ordinary file
+  machines [--package FILE] [CASE...]
+                          follow the guide for three machines, under systemd
   dqlite                  run the test suites of dqlite's clients
   backups [--measure]     test interoperability with Litestream, or compare speed with it
   backups --local         the same test without the emulators of storage services
@@ -135,6 +138,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["e2e" | "stories"] => e2e::run(&Tree::read()),
         ["clients"] => clients::run(&Tree::read()),
         ["drivers"] => drivers::run(&Tree::read()),
+        ["machines", ref words @ ..] => machines::run(&Tree::read(), words),
         ["migrations", ref words @ ..] => migrations::run(&Tree::read(), words),
         ["dqlite"] => dqlite::run(&Tree::read()),
         ["backups"] => backups::run(&Tree::read(), Scope::All),

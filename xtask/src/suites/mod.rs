@@ -305,6 +305,20 @@ const SUITES: &[Suite] = &[
                 "xtask/src/migrations",
             ],
         ]),
+    Suite::new("machines", "cargo xtask machines")
+        .requires("root and FUSE", r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ]"#)
+        .watches(&[&[
+            "crates/cli/src/commands/init/",
+            "crates/cli/src/commands/library/",
+            "crates/cli/src/commands/mount/",
+            "crates/cli/src/supervisor/",
+            "crates/fuse/src/",
+            "deploy/debian/",
+            "deploy/sqlrep.service",
+            "docs/applications/three-machines.md",
+            "tests/machines/",
+            "xtask/src/machines.rs",
+        ]]),
     Suite::new("containers", "tests/containers/with-kind")
         .requires(
             "Docker with Compose, kind, kubectl and helm",

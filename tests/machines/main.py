@@ -1,0 +1,71 @@
+"""Follows docs/applications/three-machines.md. `cargo xtask machines` runs this script.
+
+It must have its own network, mount and PID namespaces, so that no machine outlives it, and no
+request leaves it.
+"""
+
+import argparse
+import os
+import tempfile
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import everywhere
+import singleton
+from deployment import GUIDE, Deployment
+from machine import create_base, create_network
+
+CASES = ["django", "pocketbase"]
+GUIDE_WORDS_MAX = 900
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--base", type=Path, required=True, help="the directory with Debian")
+    parser.add_argument("--prepare", action="store_true", help="only install Debian there")
+    parser.add_argument("--package", type=Path, help="sqlrep's Debian package")
+    parser.add_argument("--pocketbase", type=Path, help="PocketBase's binary")
+    parser.add_argument("cases", nargs="*", default=CASES, help=f"default: {' '.join(CASES)}")
+    options = parser.parse_args()
+    if unknown := set(options.cases) - set(CASES):
+        parser.error(f"unknown case {min(unknown)}; see --help")
+    if not options.prepare and os.getpid() != 1:
+        parser.error("the script must be the first process of its own namespaces")
+    if not __debug__:
+        parser.error("unset PYTHONOPTIMIZE, because the suite checks its results with `assert`")
+    return options
+
+
+def run_case(site: Deployment, test: Callable[[Deployment], None]) -> None:
+    print(f"== {site.service}")
+    began = time.monotonic()
+    try:
+        test(site)
+    except Exception:
+        site.print_logs()
+        raise
+    finally:
+        site.destroy()
+    print(f"  passed in {time.monotonic() - began:.0f} s")
+
+
+def main() -> None:
+    options = parse_options()
+    if options.prepare:
+        create_base(options.base)
+        return
+    assert len(GUIDE.read_text().split()) <= GUIDE_WORDS_MAX, "the guide is too long"
+    create_network()
+    with tempfile.TemporaryDirectory(dir=options.base.parent) as work:
+        create = partial(Deployment, Path(work), options.base, options.package)
+        if "django" in options.cases:
+            run_case(create(everywhere.FLAGS, everywhere.install), everywhere.test)
+        if "pocketbase" in options.cases:
+            install = partial(singleton.install, options.pocketbase)
+            run_case(create(singleton.FLAGS, install), singleton.test)
+
+
+if __name__ == "__main__":
+    main()

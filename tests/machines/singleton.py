@@ -1,0 +1,109 @@
+"""PocketBase as one instance, with FUSE, a strict sandbox and a directory that machines share."""
+
+import json
+import shutil
+from pathlib import Path
+
+from commands import until
+from deployment import Deployment, expect_failure
+from everywhere import FILES
+from load import Load, request
+from machine import HOSTS, NAMES, Machine
+
+DIRECTORY = "/srv/pb_data"
+DATABASES = f"--mount {DIRECTORY}/data.db --mount {DIRECTORY}/auxiliary.db"
+FLAGS = f"--service pocketbase {DATABASES} --port 8090 --fuse"
+ADDRESSES = [f"{address}:4080" for address in HOSTS.values()]
+DIRECT = f"{HOSTS['db1']}:8090"
+RECORDS = "/api/collections/notes/records"
+ATTRIBUTES = f"stat -c '%n %F %U %G %a' {DIRECTORY} {DIRECTORY}/*.db; systemctl cat pocketbase"
+
+
+def install(binary: Path, machine: Machine) -> None:
+    shutil.copy(binary, machine.path("/usr/local/bin/pocketbase"))
+    shutil.copy(FILES / "pocketbase.service", machine.path("/etc/systemd/system"))
+    machine.write("/etc/pocketbase/1_notes.js", (FILES / "1_notes.js").read_text())
+    machine.run(f"useradd --uid 4711 pocketbase; chown pocketbase: {DIRECTORY}")
+    machine.run(f"chmod 0700 {DIRECTORY}")
+
+
+def write(host: str, text: str) -> bytes:
+    return request(host, RECORDS, json.dumps({"text": text}).encode(), "application/json")
+
+
+def read(host: str) -> set[str]:
+    page = json.loads(request(host, f"{RECORDS}?perPage=1000"))
+    assert page["totalPages"] <= 1
+    return {item["text"] for item in page["items"]}
+
+
+def upload(host: str, content: str) -> str:
+    """Returns the path of the stored file."""
+    part = 'Content-Disposition: form-data; name="upload"; filename="a.txt"'
+    body = f"--edge\r\n{part}\r\n\r\n{content}\r\n--edge--\r\n"
+    record = json.loads(request(host, RECORDS, body.encode(), "multipart/form-data; boundary=edge"))
+    return f"/api/files/notes/{record['id']}/{record['upload']}"
+
+
+def check_sandbox(machine: Machine) -> None:
+    lines = machine.run("cat /proc/$(pgrep -x pocketbase)/status").splitlines()
+    status = {key: rest for key, *rest in map(str.split, lines)}
+    assert status["Uid:"] == ["4711"] * 4 and status["NoNewPrivs:"] == ["1"], status
+    assert int(status["CapBnd:"][0], 16) == 0 and status["Seccomp:"] == ["2"], status
+
+
+def test(site: Deployment) -> None:
+    load = Load(write, read)
+    site.share(DIRECTORY)
+    db1, db2, db3 = (site.new_machine(name) for name in NAMES)
+    db1.run("systemctl enable --now pocketbase")
+    load.add(*[DIRECT] * 5)
+    original = db1.run(ATTRIBUTES)
+    with_library = f"sqlrep init --address db1 {FLAGS.removesuffix(' --fuse')}"
+    expect_failure(db1, with_library, "can't load libsqlrep", "--fuse")
+
+    print("setting up")
+    site.begin(db1)
+    load.add(ADDRESSES[0])
+    site.join(db2, db3)
+    load.add(*ADDRESSES)
+    site.wait_until_healthy()
+    load.check(*ADDRESSES)
+    assert site.states("db1") == {"db1": "running", "db2": "waiting", "db3": "waiting"}
+    check_sandbox(db1)
+    own = db2.run(f"find {DIRECTORY} -name '*.db*' -printf '%f %y\\n' -o -name '*sqlrep*' -print")
+    assert sorted(own.splitlines()) == ["auxiliary.db l", "data.db l"], own
+
+    print("losing and replacing the active machine")
+    stored = upload(ADDRESSES[1], "before the failover")
+    with load.running(ADDRESSES, pause_max=20):
+        db1.kill()
+    load.check(*ADDRESSES[1:])
+    assert request(ADDRESSES[1], stored) == b"before the failover"
+    site.follow(site.new_machine("db1"), "Losing a machine")
+    site.wait_until_healthy()
+
+    print("killing the supervisor")
+    [active] = [name for name, state in site.states("db2").items() if state == "running"]
+    with load.running(ADDRESSES, pause_max=20):
+        site.machines[active].run("systemctl kill --kill-whom=main --signal=KILL pocketbase")
+    load.add(*ADDRESSES)
+    site.wait_until_healthy()
+
+    print("restoring")
+    site.lose_all_and_restore()
+    load.add(*ADDRESSES)
+    site.wait_until_healthy()
+    load.check(*ADDRESSES)
+    assert request(ADDRESSES[2], stored) == b"before the failover"
+
+    print("moving out")
+    site.move_out()
+    db1 = site.machines["db1"]
+    assert db1.run(ATTRIBUTES) == original
+    left = db1.run("ls /etc/systemd/system; cat /proc/mounts")
+    assert "sqlrep-fuse" not in left and "sqlrep-mounts" not in left, left
+    db1.run("systemctl start pocketbase")
+    load.add(DIRECT)
+    load.check(DIRECT)
+    assert until("the upload", lambda: request(DIRECT, stored)) == b"before the failover"
