@@ -1,4 +1,4 @@
-# A client on each machine, and a volume for backups that all machines share.
+# A client on each machine, and volumes for backups and files that all machines share.
 apiVersion: v1
 kind: Namespace
 metadata: {name: $namespace}
@@ -34,5 +34,24 @@ spec:
   accessModes: [ReadWriteMany]
   storageClassName: ""
   volumeName: $namespace
+  resources:
+    requests: {storage: 1Gi}
+---
+# A pod can't mount one claim twice, so the application's files have their own.
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: $namespace-files}
+spec:
+  accessModes: [ReadWriteMany]
+  capacity: {storage: 1Gi}
+  hostPath: {path: "$shared", type: Directory}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: files}
+spec:
+  accessModes: [ReadWriteMany]
+  storageClassName: ""
+  volumeName: $namespace-files
   resources:
     requests: {storage: 1Gi}

@@ -42,7 +42,7 @@ def directory_of(program: str) -> str:
 def on_shared_volume(program: str) -> dict[str, Any]:
     """Returns the application with its databases' directory on a volume that all pods share."""
     app = PROGRAMS[program]
-    volume = {"name": "shared", "persistentVolumeClaim": {"claimName": "backup"}}
+    volume = {"name": "shared", "persistentVolumeClaim": {"claimName": "files"}}
     mount = {"name": "shared", "mountPath": directory_of(program), "subPath": uuid.uuid4().hex}
     return app | {
         "volumes": [volume, *app.get("volumes", [])],
