@@ -168,6 +168,10 @@ impl BackupManager {
             // This node has just been elected.
             return sleep(POLL_INTERVAL).await;
         }
+        // A new node learns the leader's address only from its first snapshot.
+        if !(self.member.membership().borrow().members).contains_key(&leader) {
+            return sleep(GRACE).await;
+        }
         let next = self.shared.index().map_or(1, |index| index.0 + 1);
         let request = PeerRequest::BackedUp {
             // After a failure, ask the leader to respond immediately, because the failure may have
@@ -216,8 +220,12 @@ async fn follow(
     let mut applied = member.applied();
     while applied.changed().await.is_ok() {
         let last = applied.borrow_and_update().map(|last| last.index);
-        shared.record_applied(last, clock.wall().0);
-        tracker.newest();
+        let has_pages = tracker.newest().pages() > 0;
+        let (named, _) = member.catalog().borrow().counts();
+        // A backup begins with the cluster's first data, and can't lag before that.
+        if has_pages || named > 0 {
+            shared.record_applied(last, clock.wall().0);
+        }
         sleep(POLL_INTERVAL).await;
     }
 }

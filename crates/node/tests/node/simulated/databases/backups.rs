@@ -7,6 +7,7 @@ use crate::simulated::sessions::leader;
 use crate::simulated::world::{LIMIT, World, simulated};
 use sqlrep_backup::databases::{Manifest, database_path, find_database, read_manifest};
 use sqlrep_backup::{Goal, Level, Plan, Store, read_back};
+use sqlrep_disk::SimulatedDisk;
 use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node};
 use sqlrep_vfs::rusqlite::{Connection, MAIN_DB};
@@ -424,6 +425,44 @@ fn idle_databases_cause_no_requests_and_a_purged_one_expires() {
     let (few, many) = (idle_requests(1), idle_requests(40));
     println!("billable requests in ten idle minutes: {few} with 2 databases, {many} with 41");
     assert!(many <= few + 2 && few <= 200, "{few} {many}");
+}
+
+#[test]
+fn a_cluster_without_data_has_no_lag() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, _store) = world_with_backup(3);
+        let nodes = world.ready().await;
+        sleep(Duration::from_secs(120)).await;
+        for node in &nodes {
+            assert_eq!(node.status().backup.unwrap().behind_ms, 0);
+        }
+    });
+}
+
+#[test]
+fn a_node_that_waits_for_its_first_snapshot_reports_no_failure() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, _store) = world_with_backup(1);
+        world.log_retention_entries = 1;
+        let first = start(&mut world, &["default"]).await.remove(0);
+        for _ in 0..20 {
+            insert(&first, "default", 1).await;
+            first.admin().checkpoint().await.unwrap();
+        }
+        back_up(&first).await;
+        world.cost = |_| Duration::from_secs(1);
+        world.disks.push(SimulatedDisk::new(99));
+        let joining = world.start_one(1).await.unwrap();
+        let mut seconds_without_members = 0;
+        while joining.status().members.is_empty() {
+            assert_eq!(joining.status().backup.unwrap().failing, None);
+            sleep(Duration::from_secs(1)).await;
+            seconds_without_members += 1;
+        }
+        assert!(seconds_without_members > 5, "{seconds_without_members}");
+    });
 }
 
 #[test]
