@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 from commands import until
-from deployment import Deployment, expect_failure
+from deployment import SECRET, Deployment, expect_failure
 from load import Load, request
 from machine import HOSTS, NAMES, Machine
 
@@ -38,6 +38,7 @@ def mistakes_change_nothing(machine: Machine) -> None:
     expect_failure(machine, init, "notes.service is running")
     machine.run("systemctl stop notes")
     expect_failure(machine, init.replace("notes.db", "note.db"), f"the database {DATABASE} does")
+    expect_failure(machine, init.replace("notes.db", "data/notes.db"), f"{DATABASE} does")
     expect_failure(machine, init.replace("--service notes", "--service note"), "no unit")
     expect_failure(machine, init.replace("=false", "=true"), "ExecStartPre=")
     override(machine, "Type=notify")
@@ -76,6 +77,23 @@ def unreplicated_writes_are_noticed(site: Deployment, load: Load) -> None:
     db3.run("systemctl start notes")
     load.add(*ADDRESSES)
     site.wait_until_healthy()
+
+
+def add_again(site: Deployment) -> None:
+    """The cluster still has its tables, and each machine has the file that was moved out."""
+    db1, *others = site.machines.values()
+    for machine in site.machines.values():
+        machine.run("systemctl enable --now sqlrep")
+    db1.run("systemctl stop notes")
+    until("a leader", lambda: db1.run("sqlrep shell -c 'SELECT 1'"))
+    expect_failure(db1, f"sqlrep init {FLAGS}", "already has data")
+    for table in ["note", "django_migrations", "django_content_type"]:
+        db1.run(f"sqlrep shell -c 'DROP TABLE {table}'")
+    db1.run(f"sqlrep init {FLAGS}; systemctl enable --now sqlrep notes")
+    for machine in others:
+        machine.write("/root/cluster-secret", db1.run(f"cat {SECRET}"))
+        machine.run(f"rm {DATABASE}; sqlrep init --secret cluster-secret")
+        machine.run("systemctl enable --now sqlrep notes")
 
 
 def test(site: Deployment) -> None:
@@ -136,3 +154,9 @@ def test(site: Deployment) -> None:
     db1.run("systemctl start notes")
     load.add(ADDRESSES[0])
     load.check(ADDRESSES[0])
+
+    print("adding the application to the running cluster")
+    add_again(site)
+    load.add(*ADDRESSES)
+    site.wait_until_healthy()
+    load.check(*ADDRESSES)

@@ -30,6 +30,10 @@ pub use crate::scratch::Scratch;
 /// sleeps for up to 100 ms, and nothing shows that it has given up.
 const PLACE_KEPT: Duration = Duration::from_millis(250);
 
+/// The reason why a marker names no cluster.
+pub const NOT_SERVED_YET: &str =
+    "the node has no cluster yet, or hasn't been started since it was given this mount";
+
 /// Reads and validates the marker at `path`, without causing the node's warning about copies.
 pub fn read_marker(path: &Path) -> Result<Marker> {
     let contents = markers::read(path).map_err(|error| Error::Rejected(error.to_string()))?;
@@ -44,7 +48,7 @@ pub fn greet(marker: &mut Marker) -> Result<Welcome> {
     loop {
         markers::refresh_cluster(&mut client.marker);
         let connected = match client.marker.cluster.is_empty() {
-            true => Err(Error::Unavailable("the node has no cluster yet".into())),
+            true => Err(Error::Unavailable(NOT_SERVED_YET.into())),
             false => client.connect(backoff.limit()),
         };
         match connected {

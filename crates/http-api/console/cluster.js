@@ -121,8 +121,7 @@ function renderOutdated(error) {
   notice.replaceChildren(
     `This node doesn't respond (${errorMessage(error)}). `,
     `The data on this page is old: it dates from ${last.time.toLocaleTimeString()}. `,
-    links.length > 0 ? "Open the console of " : "",
-    ...links,
+    ...links.flatMap((link, index) => [index === 0 ? "Open the console of " : " or ", link]),
   );
 }
 

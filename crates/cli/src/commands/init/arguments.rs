@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct InitArguments {
     /// Name or IP address at which clients and other nodes reach this machine. The default port of
     /// HTTPS is 4001. Default: with --join, the IP address that leads to that node
-    #[arg(long, value_name = "HOST[:PORT]", required_unless_present_any = ["cluster", "mount"],
+    #[arg(long, value_name = "HOST[:PORT]", required_unless_present_any = ["cluster", "mount", "secret"],
           visible_aliases = ["addr", "http-addr"],
           value_parser = |text: &str| with_port(text, HTTP_PORT))]
     pub(super) address: Option<Address>,
@@ -44,8 +44,9 @@ pub(crate) struct InitArguments {
     #[arg(long)]
     pub(super) mode: Option<Mode>,
 
-    /// The cluster's file cluster-secret, or - for standard input
-    #[arg(long, value_name = "FILE", requires = "cluster")]
+    /// The cluster's file cluster-secret, or - for standard input. Without --join and --restore, it
+    /// adds its service to a configured machine
+    #[arg(long, value_name = "FILE")]
     pub(super) secret: Option<PathBuf>,
 
     /// Destination of an encrypted continuous backup, for all nodes. Default: none
@@ -71,6 +72,25 @@ pub(crate) struct InitArguments {
     pub(super) renewal: Option<Renewal>,
 }
 
+impl ApplicationArguments {
+    /// Returns the flags with the values of `former` in place of the omitted ones.
+    pub(super) fn or(&self, former: &Self) -> Self {
+        let singleton = self.singleton.or(former.singleton);
+        let fuse = self.fuse.or(former.fuse);
+        // These two no longer apply if the command changes one of the choices above.
+        let port = former.port.filter(|_| singleton != Some(false));
+        let begin = former.mount_begin.clone().filter(|_| fuse != Some(true));
+        Self {
+            singleton,
+            fuse,
+            port: self.port.or(port),
+            mount_user: self.mount_user.clone().or(former.mount_user.clone()),
+            mount_begin: self.mount_begin.clone().or(begin),
+            ..self.clone()
+        }
+    }
+}
+
 const APPLICATION: &str = "Application";
 
 /// The flags that describe the application on this machine.
@@ -92,9 +112,10 @@ pub(super) struct ApplicationArguments {
           default_missing_value = "true", help_heading = APPLICATION)]
     pub(super) singleton: Option<bool>,
 
-    /// Use FUSE instead of the library, as a program with its own SQLite must
-    #[arg(long, requires = "service", help_heading = APPLICATION)]
-    pub(super) fuse: bool,
+    /// Use FUSE instead of the library, as a program with its own SQLite must. Default: false
+    #[arg(long, value_name = "BOOL", requires = "service", num_args = 0..=1,
+          default_missing_value = "true", help_heading = APPLICATION)]
+    pub(super) fuse: Option<bool>,
 
     /// The singleton's port, to which every machine then forwards its port 4080. Default: none
     #[arg(long, requires = "service", value_parser = clap::value_parser!(u16).range(1..),
@@ -112,7 +133,7 @@ pub(super) struct ApplicationArguments {
 
     /// When BEGIN takes the write lock. immediate avoids most lock errors. Default: immediate with
     /// --service, or else deferred
-    #[arg(long, value_name = "WHEN", requires = "mount", conflicts_with = "fuse",
+    #[arg(long, value_name = "WHEN", requires = "mount",
           value_parser = ["deferred", "immediate"], help_heading = APPLICATION)]
     pub(super) mount_begin: Option<String>,
 }
@@ -207,7 +228,17 @@ impl InitArguments {
 
     /// Returns whether the flags would add an application to a configured machine.
     pub(super) fn is_addition(&self) -> bool {
-        !self.application.mount.is_empty() && self.join.is_empty() && self.restore.is_none()
+        let has_application = !self.application.mount.is_empty() || self.secret.is_some();
+        has_application && self.join.is_empty() && self.restore.is_none()
+    }
+
+    /// Rejects what only a configured machine may omit.
+    pub(super) fn check_for_new_machine(&self) -> Result<(), &'static str> {
+        match (self.is_addition(), &self.secret, &self.address) {
+            (true, Some(_), _) => Err("on a new machine, --secret needs --join or --restore"),
+            (true, None, None) => Err("a new machine needs --address"),
+            _ => Ok(()),
+        }
     }
 
     /// Returns `--mode` as the configuration spells it.

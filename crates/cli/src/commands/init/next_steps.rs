@@ -92,22 +92,21 @@ fn mount_flags(arguments: &InitArguments, config: &Config) -> String {
 pub(super) fn after_addition(
     arguments: &InitArguments,
     applied: &Applied,
-    needs_restart: bool,
     notes: Vec<String>,
 ) -> String {
     let mut lines = applied.notes.clone();
     lines.extend(notes);
-    if needs_restart {
-        lines.push(
-            match arguments.is_service() && super::systemd::is_running() {
-                true => "Restart the node:\n  systemctl restart sqlrep".to_owned(),
-                false => "Restart the node.".to_owned(),
-            },
-        );
-    }
-    let enable = |name| format!("Start the application:\n  systemctl enable --now {name}");
+    let enable = |name| format!("Start the application:\n  systemctl enable --now sqlrep {name}");
     let service = applied.record.application.as_ref().map(|it| &it.service);
     lines.extend(start_command(Some(applied)).or(service.map(enable)));
-    lines.push("Then do the same on each other machine, one at a time.".to_owned());
+    if service.is_none() {
+        lines.push("Repeat this command on each other machine, one at a time.".to_owned());
+    } else if arguments.secret.is_none() {
+        lines.push(format!(
+            "Copy {} to each other machine, and run there, one at a time:\n  \
+             sqlrep init --secret {SECRET}",
+            path(arguments, SECRET)
+        ));
+    }
     lines.join("\n") + "\n"
 }

@@ -1,6 +1,7 @@
 //! Writes systemd's files, and runs `systemctl`.
 
 use super::files::{self, failed};
+use crate::output::waiting;
 use sqlrep_user_file::paths::remove_if_exists;
 use std::fs::{self, Permissions};
 use std::io::ErrorKind;
@@ -24,6 +25,25 @@ pub(super) fn control(words: &[&str]) -> Result<String, String> {
         return Err(format!("systemctl {} failed: {}", words[0], why.trim()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Makes systemd read changed units, if it is running.
+pub(super) fn reload() -> Result<(), String> {
+    if is_running() {
+        control(&["daemon-reload"])?;
+    }
+    Ok(())
+}
+
+/// Makes a running node use its changed configuration. Returns what the operator has to know.
+pub(super) fn restart_node(is_service: bool) -> Result<String, String> {
+    if !(is_service && is_running()) {
+        return Ok("Restart the node.".to_owned());
+    }
+    waiting::show("restarting the node", || {
+        control(&["try-restart", "sqlrep.service"])
+    })?;
+    Ok("The node was restarted, unless it is stopped.".to_owned())
 }
 
 /// Returns one word of a directive, in which no specifier is expanded.

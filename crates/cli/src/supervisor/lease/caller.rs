@@ -1,7 +1,9 @@
 //! Sends a supervisor's requests to the socket of its first mount.
 
 use sqlrep_extension::Error;
-use sqlrep_extension::direct::{check_served, denied, read_marker, send_request, supervise};
+use sqlrep_extension::direct::{
+    NOT_SERVED_YET, check_served, denied, read_marker, send_request, supervise,
+};
 use sqlrep_pages_wire::singleton::{Action, CALL_MAX, Reply, Request};
 use sqlrep_pages_wire::{FailureKind, HEADER_BYTES, Marker, Message, body_length, directory};
 use std::io::{self, ErrorKind};
@@ -39,7 +41,7 @@ pub(super) fn read(mount: &Path) -> Result<Marker, Error> {
     }
     match read_marker(&path) {
         Ok(marker) if marker.cluster.is_empty() => {
-            Err(Error::Unavailable("the node has no cluster yet".to_owned()))
+            Err(Error::Unavailable(NOT_SERVED_YET.to_owned()))
         }
         read => read.map_err(|error| {
             let why = match denied(&path) {

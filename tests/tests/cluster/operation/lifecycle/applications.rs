@@ -77,6 +77,7 @@ fn a_service_moves_its_files_in_and_out_again() {
     let flags = ["--mount", &first, "--mount", &second, "--mount", &missing];
     let advice = succeeds(machine.init(&[&["--service", "notes"], &flags[..]].concat()));
     assert!(advice.contains("--singleton=notes"), "{advice}");
+    assert!(advice.contains("c.db doesn't exist"), "{advice}");
     assert!(Path::new(&first).is_symlink());
     assert_eq!(attributes(paths[2]), before[2]);
 
@@ -111,7 +112,11 @@ fn a_service_moves_its_files_in_and_out_again() {
 fn a_file_that_the_node_has_not_loaded_yet_moves_out_too() {
     let mut machine = Machine::new();
     let path = create(&machine, "a.db");
+    let interrupted = machine.path("mounts/markers/.sqlrep-copy");
+    fs::create_dir_all(&interrupted).unwrap();
+    fs::write(format!("{interrupted}/original"), "part of a copy").unwrap();
     succeeds(machine.init(&["--service", "notes", "--mount", &path]));
+    assert!(!Path::new(&interrupted).exists());
     succeeds(move_out(&machine));
     assert_eq!(rows(&path), "a.db wal");
     machine.start(&[]);
@@ -187,6 +192,11 @@ fn the_secret_carries_the_service_and_a_joining_machine_keeps_its_file() {
     succeeds(third.init(&[&join[..], &["--no-service"]].concat()));
     let config = fs::read_to_string(third.path("sqlrep.toml")).unwrap();
     assert!(!config.contains("mount ="), "{config}");
+    fs::remove_file(&path).unwrap();
+    succeeds(third.init(&["--secret", &secret]));
+    assert!(Path::new(&path).is_symlink());
+    let new = Machine::new().init(&["--secret", &secret]);
+    assert!(new.code == Some(2) && new.err.contains("--join"), "{new:?}");
 }
 
 #[test]
@@ -198,6 +208,11 @@ fn a_service_is_added_to_a_running_cluster_unless_that_has_data() {
     let dir = machine.path("");
     let add = ["init", "--dir", &dir, "--service=notes"];
     let add = [&add[..], &["--mount", &first, "--mount", &second]].concat();
+    let config = fs::read_to_string(machine.path("sqlrep.toml")).unwrap();
+    let with_other = format!("{config}mount-read-only = '/other'");
+    fs::write(machine.path("sqlrep.toml"), with_other).unwrap();
+    fails(&machine.run(&add), "already has a mount");
+    fs::write(machine.path("sqlrep.toml"), config).unwrap();
     machine.sql("CREATE TABLE other (x)");
     fails(&machine.run(&add), "already has data");
     machine.sql("DROP TABLE other");
@@ -212,6 +227,9 @@ fn a_service_is_added_to_a_running_cluster_unless_that_has_data() {
     assert_eq!(mounts(&machine)[1]["database"], "b.db");
     let again = succeeds(machine.run(&[&add[..], &["--singleton=false"]].concat()));
     assert!(!again.contains("Restart"), "{again}");
+    let port = ["--singleton=true", "--port=8000"];
+    succeeds(machine.run(&[&add[..], &port].concat()));
+    assert!(succeeds(machine.run(&add)).contains("--forward=4080:8000"));
     fails(&machine.run(&add[..6]), "move-out first");
     succeeds(move_out(&machine));
     assert_eq!(rows(&second), "b.db 1 wal");

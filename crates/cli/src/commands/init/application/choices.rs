@@ -85,6 +85,10 @@ impl Application {
                     .to_owned(),
             );
         }
+        let fuse = flags.fuse.unwrap_or(false);
+        if fuse && flags.mount_begin.is_some() {
+            return Err("--mount-begin has no effect with --fuse; omit it".to_owned());
+        }
         if flags.port == Some(FORWARDED_PORT) {
             return Err(format!(
                 "sqlrep listens on port {FORWARDED_PORT}; give --port the application's own port"
@@ -94,12 +98,26 @@ impl Application {
             service: service.clone(),
             files,
             singleton,
-            fuse: flags.fuse,
+            fuse,
             port: flags.port,
             user: flags.mount_user.clone(),
             begin: flags.mount_begin.clone(),
             attributes: BTreeMap::new(),
         }))
+    }
+
+    /// The inverse of [`from_flags`](Self::from_flags).
+    pub(in crate::commands::init) fn to_flags(&self) -> ApplicationArguments {
+        ApplicationArguments {
+            service: Some(self.service.clone()),
+            mount: self.files.clone(),
+            singleton: Some(self.singleton),
+            fuse: Some(self.fuse),
+            port: self.port,
+            no_service: false,
+            mount_user: self.user.clone(),
+            mount_begin: self.begin.clone(),
+        }
     }
 
     /// Returns whether the same flags would give `other`.

@@ -20,13 +20,23 @@ pub(in crate::commands::init) enum Cluster {
 }
 
 impl Cluster {
+    /// Returns whether the database with this `name` is known to have no tables.
+    pub(super) fn lacks_data(&self, name: Option<&str>) -> Result<bool, String> {
+        match self {
+            Self::New => Ok(true),
+            Self::Foreign => Ok(false),
+            Self::Running(member) => Ok(!member.has_data(name)?),
+        }
+    }
+
     /// Fails unless a database at `path` can become the one with this `name`.
     pub(super) fn check_accepts(&self, path: &Path, name: Option<&str>) -> Result<(), String> {
+        if self.lacks_data(name)? {
+            return Ok(());
+        }
         let why = match self {
-            Self::New => return Ok(()),
-            Self::Running(member) if !member.has_data(name)? => return Ok(()),
             Self::Running(_) => "the cluster already has data",
-            Self::Foreign => "this machine gets its data from the cluster",
+            _ => "this machine gets its data from the cluster",
         };
         Err(format!(
             "{} exists, but {why}, so nothing was changed. Move the file away, with any -wal or \
@@ -68,7 +78,9 @@ impl Member {
         if name.map(|name| self.exists(name)).transpose()? == Some(false) {
             return Ok(false);
         }
-        let query = json!(["SELECT 1 FROM sqlite_schema LIMIT 1"]);
+        // SQLite's own tables stay when the others are dropped.
+        let query =
+            json!([r"SELECT 1 FROM sqlite_schema WHERE name NOT LIKE 'sqlite\_%' ESCAPE '\'"]);
         let results = self
             .database(name)
             .limited()

@@ -8,7 +8,9 @@ use crate::commands::init::files::failed;
 use sqlrep_extension::direct::read_marker;
 use sqlrep_pages_wire::Marker;
 use sqlrep_user_file::original::{Original, has_tombstone};
-use sqlrep_user_file::paths::{check_free, locate, open_for_reading, sync_parent, with_suffix};
+use sqlrep_user_file::paths::{
+    check_free, if_exists, locate, open_for_reading, sync_parent, with_suffix,
+};
 use sqlrep_user_file::{UserFile, lock};
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -42,6 +44,17 @@ pub(super) fn drafts_for(path: &Path) -> io::Result<TempDir> {
     builder
         .prefix(".sqlrep")
         .permissions(Permissions::from_mode(0o700));
+    builder.tempdir_in(path.with_file_name(""))
+}
+
+/// Like [`drafts_for`], for a whole database. It replaces what an interrupted command has left.
+pub(super) fn large_drafts_for(path: &Path) -> io::Result<TempDir> {
+    const NAME: &str = ".sqlrep-copy";
+    let directory = path.with_file_name(NAME);
+    if_exists(&directory, fs::remove_dir_all(&directory))?;
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(NAME).rand_bytes(0);
+    builder.permissions(Permissions::from_mode(0o700));
     builder.tempdir_in(path.with_file_name(""))
 }
 
@@ -109,8 +122,14 @@ impl Found {
                 return original.clean_up();
             }
             check_free(kept, |_| false)?;
-            let drafts = drafts_for(kept)?;
-            let draft = original.copy_into(drafts.path())?;
+            let drafts = large_drafts_for(kept)?;
+            let mebibytes = self.path.metadata()?.len().div_ceil(1 << 20);
+            let draft = original.copy_into(drafts.path()).map_err(|error| {
+                let kept = kept.display();
+                io::Error::other(format!(
+                    "failed to copy its {mebibytes} MiB to {kept}: {error}"
+                ))
+            })?;
             use_copy(draft.as_file(), draft.path())?;
             let copy = draft.persist_noclobber(kept)?;
             let replaced =

@@ -34,6 +34,13 @@ use super::directories::Directories;
 use plain::Plain;
 use service::Service;
 
+const OTHER_MOUNTS: [&str; 4] = [
+    "mount-database",
+    "mount-database-read-only",
+    "mount-dir",
+    "mount-read-only",
+];
+
 /// A set-up that has been checked.
 pub(super) enum Setup {
     Service(Box<Service>),
@@ -100,8 +107,10 @@ pub(super) fn check_addition(
             replaces no file. To change its service or its paths, run sqlrep init move-out first"
             .to_owned()),
         (wanted, _) => {
-            let has_named = wanted.is_some() && config.0.contains_key("mount-database");
-            match config.get("mount").is_some() || has_named {
+            // A service's --mount-mode would open the others to every user.
+            let has_other =
+                wanted.is_some() && OTHER_MOUNTS.iter().any(|it| config.0.contains_key(*it));
+            match config.get("mount").is_some() || has_other {
                 true => Err(
                     "the configuration already has a mount, and sqlrep init replaces no \
                     file. Edit it, or remove that mount first"

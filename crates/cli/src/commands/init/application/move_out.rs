@@ -14,6 +14,7 @@ use crate::commands::init::config::Config;
 use crate::commands::init::files::failed;
 use crate::commands::init::{files, renew, systemd};
 use crate::commands::node::FirstStart;
+use crate::output::waiting;
 use sqlrep_pages_wire::Marker;
 use sqlrep_user_file::UserFile;
 use sqlrep_user_file::paths::{remove_if_exists, sync_parent, with_suffix};
@@ -62,7 +63,7 @@ pub(in crate::commands::init) fn run(directory: &Path) -> Result<String, String>
     }
     if let Some(service) = unit {
         drop_in::uninstall(service)?;
-        systemd::control(&["daemon-reload"])?;
+        systemd::reload()?;
         lines.push(format!("{service} has its original unit again."));
     }
     let data = PathBuf::from(config.require("data-dir")?);
@@ -86,10 +87,9 @@ pub(in crate::commands::init) fn run(directory: &Path) -> Result<String, String>
     }
     lines.extend(renew::store_application(directory, None)?);
     Record::remove(directory)?;
+    lines.push(systemd::restart_node(is_service)?);
     lines.push(
-        "Writes are no longer replicated, so start the application on one machine only.\n\
-         Restart the node, or stop it if you no longer need the cluster."
-            .to_owned(),
+        "Writes are no longer replicated, so start the application on one machine only.".into(),
     );
     Ok(lines.join("\n") + "\n")
 }
@@ -115,7 +115,8 @@ fn restore_files(mounted: &[Mounted<'_>], member: &Member) -> Result<Vec<String>
             continue;
         } else {
             if !std::mem::replace(&mut is_checked, true) {
-                wait_until_unused(mounted, member)?;
+                let wait = || wait_until_unused(mounted, member);
+                waiting::show("checking that the application has stopped", wait)?;
             }
             replace(file, |draft| member.export(file.database, draft))?;
         }
@@ -151,7 +152,7 @@ fn replace(file: &Mounted<'_>, write: impl FnOnce(&Path) -> io::Result<()>) -> R
         attributes,
     } = file.former;
     let replace = || {
-        let drafts = database::drafts_for(path)?;
+        let drafts = database::large_drafts_for(path)?;
         let draft = drafts.path().join("database");
         write(&draft)?;
         if attributes.is_wal {

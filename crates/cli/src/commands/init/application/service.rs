@@ -42,6 +42,8 @@ pub(in crate::commands::init) struct Service {
     account: Account,
     /// The ordinary database at each of the application's paths.
     found: Vec<Option<Found>>,
+    /// What the operator has to know about the paths.
+    notes: Vec<String>,
 }
 
 /// Returns the name of the database for the file with this position.
@@ -75,6 +77,7 @@ impl Service {
             account: Account::of(&application, unit.as_ref())?,
             layout: Layout::of(directory, is_service)?,
             found: Vec::new(),
+            notes: Vec::new(),
             application,
             unit,
         };
@@ -82,8 +85,15 @@ impl Service {
             let found = service.check_file(path, cluster)?;
             if found.is_some() {
                 cluster.check_accepts(path, database_name(at, path))?;
-            } else if is_typed && !path.is_symlink() {
-                check_not_mistyped(path, &service.application.files)?;
+            } else if is_typed
+                && !path.is_symlink()
+                && cluster.lacks_data(database_name(at, path))?
+            {
+                service.check_not_mistyped(path)?;
+                service.notes.push(format!(
+                    "{} doesn't exist, so the application starts with an empty database.",
+                    path.display()
+                ));
             }
             service.found.push(found);
         }
@@ -132,6 +142,29 @@ impl Service {
                 "the directory of {shown} doesn't exist, so nothing was changed; correct the \
                  path, or create or mount that directory for the application"
             )),
+        }
+    }
+
+    /// Fails if `missing` is probably a mistyped path, because other databases are near it.
+    fn check_not_mistyped(&self, missing: &Path) -> Result<(), String> {
+        // Within a state directory, the name of a subdirectory can be mistyped too.
+        let mut directories = missing.ancestors().skip(1).enumerate();
+        let existing = directories.find(|(_, directory)| directory.exists());
+        let existing = existing.filter(|(up, it)| *up == 0 || self.is_in_state_directory(it));
+        let Some((_, directory)) = existing else {
+            return Ok(());
+        };
+        let search = Search::new(directory, &self.application.files);
+        let search = search.map_err(|error| error.to_string())?;
+        match search.take(SEARCH_ENTRIES_MAX).flatten().next() {
+            Some(other) => Err(format!(
+                "{} doesn't exist, but the database {} does, so nothing was changed; correct the \
+                 path, or list that database in {} if it is to stay local",
+                missing.display(),
+                directory.join(other).display(),
+                directory.join(LOCAL_LIST).display()
+            )),
+            None => Ok(()),
         }
     }
 
@@ -185,7 +218,7 @@ impl Service {
             }
         }
         self.account.create_layout(&self.layout, node)?;
-        let mut notes = Vec::new();
+        let mut notes = std::mem::take(&mut self.notes);
         let mut seeds = Vec::new();
         let mut files = Vec::new();
         for (at, path) in self.application.files.clone().into_iter().enumerate() {
@@ -204,8 +237,6 @@ impl Service {
             }
             if database::is_database(&marker)? {
                 seeds.push(marker);
-            } else if matches!(cluster, Cluster::New) {
-                notes.push(format!("{} starts as an empty database.", path.display()));
             }
             files.push(FormerFile {
                 path,
@@ -333,23 +364,4 @@ fn check_program(application: &Application, program: &Path) -> Result<(), String
         }
     }
     Ok(())
-}
-
-/// Fails if `missing` is probably a mistyped path, because other databases are next to it.
-fn check_not_mistyped(missing: &Path, all: &[PathBuf]) -> Result<(), String> {
-    let directory = missing.with_file_name("");
-    if !directory.exists() {
-        return Ok(());
-    }
-    let search = Search::new(&directory, all).map_err(|error| error.to_string())?;
-    match search.take(SEARCH_ENTRIES_MAX).flatten().next() {
-        Some(other) => Err(format!(
-            "{} doesn't exist, but the database {} does, so nothing was changed; correct the \
-             path, or list that database in {} if it is to stay local",
-            missing.display(),
-            directory.join(other).display(),
-            directory.join(LOCAL_LIST).display()
-        )),
-        None => Ok(()),
-    }
 }
