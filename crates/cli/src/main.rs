@@ -12,6 +12,6 @@ fn main() -> std::process::ExitCode {
     #[cfg(target_os = "linux")]
     sqlrep_cli::set_page_release(sqlrep_vfs::release_freed_pages);
     #[cfg(not(target_os = "linux"))]
-    sqlrep_cli::set_page_release(|| Err(std::io::Error::other("that requires Linux")));
+    sqlrep_cli::set_page_release(|_| Err(std::io::Error::other("that requires Linux")));
     sqlrep_cli::run(std::env::args_os())
 }

@@ -159,8 +159,8 @@ fn run_with(
     for warning in settings.warnings.iter().chain(&unknown) {
         terminal::note(&format!("warning: {warning}\n"));
     }
-    if settings.has_memory_limit {
-        allocator::release_freed_pages();
+    if let Some(limit_bytes) = settings.memory_limit_bytes {
+        allocator::release_freed_pages(limit_bytes);
     }
     let directory = settings.server.node.directory.display();
     tracing::info!(version = *VERSION, %directory, "starting sqlrep");

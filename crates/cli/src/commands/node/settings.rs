@@ -31,7 +31,7 @@ pub(super) struct NodeSettings {
     pub(super) server: ServerOptions,
     pub(super) security: Security,
     pub(super) first_start: Option<FirstStart>,
-    pub(super) has_memory_limit: bool,
+    pub(super) memory_limit_bytes: Option<u64>,
     pub(super) log_format: LogFormat,
     pub(super) log_level: String,
     /// The file descriptor on which readiness is reported.
@@ -84,7 +84,7 @@ impl NodeSettings {
             warnings,
             security,
             first_start,
-            has_memory_limit: arguments.memory.is_some(),
+            memory_limit_bytes: arguments.memory.as_ref().map(|memory| memory.1),
             log_format: arguments.log_format.unwrap_or_default(),
             log_level,
             ready_fd: arguments.ready_fd,
