@@ -1,7 +1,7 @@
 //! Checkpoints, which write an applied state to the base file.
 //!
 //! ```text
-//!   allocate … ─► tables … ─► journal … ─► journal synced (commit point)
+//!   append … ─► allocate … ─► tables … ─► journal … ─► journal synced (commit point)
 //!                                            ─► base, sums … ─► position ─► journal removed
 //! ```
 //!
@@ -10,9 +10,13 @@
 //!
 //! **Crash safety.** The existing pages of the base file are untouched until the journal is
 //! complete and synced. Before that point, a restart finds a torn journal, discards it and starts
-//! from the old position. After that point, the journal contains everything about the new position,
-//! so a restart replays it no matter how far the checkpoint got; every step is idempotent. Once the
-//! new position is recorded, the journal is redundant and is removed.
+//! from the old position. After that point, the journal contains everything about the new position
+//! that isn't durable yet, so a restart replays it no matter how far the checkpoint got; every step
+//! is idempotent. Once the new position is recorded, the journal is redundant and is removed.
+//!
+//! The default database's pages beyond its durable size overwrite nothing, so they and their hashes
+//! are appended to the files, and synced, before the journal begins. A restart from the old
+//! position cuts them off.
 //!
 //! A checkpoint writes slices of at most [`SLICE_BYTES_MAX`] and syncs each before its step
 //! returns. A log sync therefore never waits for more than one slice, and the caller can give the
@@ -77,8 +81,16 @@ pub(crate) struct CheckpointState {
     written: Written,
 }
 
-/// `next` is an index in `parts`, and for the journal also an index in that part's pages.
+/// `next` is an index in `parts`, and for the journal also an index in that part's pages. For an
+/// append, it is an index in the default database's appended pages.
 enum Phase {
+    Clear,
+    Append {
+        next: usize,
+    },
+    AppendSums {
+        next: usize,
+    },
     Allocate {
         next: usize,
     },
@@ -243,7 +255,7 @@ impl CheckpointState {
             parts,
             rows,
             files: [None; 3],
-            phase: Phase::Allocate { next: 0 },
+            phase: Phase::Clear,
             dirty_bytes: root.memory.dirty_bytes.load(Ordering::Relaxed),
             entries: root.state().entries,
             slice_bytes: SLICE_BYTES_MAX,
@@ -266,6 +278,9 @@ impl CheckpointState {
     fn step(&mut self, root: &Generation, tenants: &Tenants) -> Result<bool, StoreError> {
         let (disk, directory) = (tenants.disk(), &root.directory().path);
         match self.phase {
+            Phase::Clear => self.start(root, disk)?,
+            Phase::Append { next } => self.append(root, next)?,
+            Phase::AppendSums { next } => self.append_sums(root, next)?,
             Phase::Allocate { next } => self.allocate(root, disk, next)?,
             Phase::Table { .. } => self.table(root, disk)?,
             Phase::Journal { .. } => self.journal(root, disk)?,
@@ -291,6 +306,40 @@ impl CheckpointState {
         for part in &self.parts {
             part.generation(root).state().target = None;
         }
+    }
+
+    /// Removes the leftovers of a failed checkpoint, and writes the first slice. Its journal may be
+    /// complete, and rely on the pages that it appended (safety rule 2: stale journals).
+    fn start(&mut self, root: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
+        self.files = {
+            let state = root.state();
+            [state.table, state.tail, state.manifest]
+        };
+        clear(disk, &root.directory().path, self.files)?;
+        match self.parts[0].appended() {
+            0 => self.allocate(root, disk, 0),
+            _ => self.append(root, 0),
+        }
+    }
+
+    fn append(&mut self, root: &Generation, from: usize) -> Result<(), StoreError> {
+        let mut slice = Slice::new(self.slice_bytes, &mut self.written);
+        let next = self.parts[0].append(root, from, &mut slice)?;
+        self.phase = match next < self.parts[0].appended() {
+            true => Phase::Append { next },
+            false => Phase::AppendSums { next: 0 },
+        };
+        Ok(())
+    }
+
+    fn append_sums(&mut self, root: &Generation, from: usize) -> Result<(), StoreError> {
+        let mut slice = Slice::new(self.slice_bytes, &mut self.written);
+        let next = self.parts[0].append_sums(root, from, &mut slice)?;
+        self.phase = match next < self.parts[0].appended() {
+            true => Phase::AppendSums { next },
+            false => Phase::Allocate { next: 0 },
+        };
+        Ok(())
     }
 
     /// Preallocates the base files and the page hash files, so that a full disk is detected before
@@ -323,12 +372,6 @@ impl CheckpointState {
         if left < self.slice_bytes as u64 {
             return Ok(());
         }
-        self.files = {
-            let state = root.state();
-            [state.table, state.tail, state.manifest]
-        };
-        // Leftovers must be gone before a new journal is created (safety rule 2: stale journals).
-        clear(disk, &root.directory().path, self.files)?;
         self.begin_table(root, disk, 0)
     }
 
@@ -406,7 +449,7 @@ impl CheckpointState {
         let Phase::Journal {
             mut writer,
             mut next,
-        } = std::mem::replace(&mut self.phase, Phase::Allocate { next: 0 })
+        } = std::mem::replace(&mut self.phase, Phase::Clear)
         else {
             unreachable!("the checkpoint must be in the journal phase")
         };
@@ -417,7 +460,7 @@ impl CheckpointState {
             let images = part.images(root, next.1, most - slice.len())?;
             next.1 += images.len();
             slice.extend(images);
-            if next.1 < part.pages.len() {
+            if next.1 < part.journaled() {
                 break;
             }
             next = (next.0 + 1, 0);
@@ -495,15 +538,17 @@ impl CheckpointState {
 }
 
 fn page_count<'a>(parts: impl IntoIterator<Item = &'a Part>) -> u32 {
-    let pages: usize = parts.into_iter().map(|part| part.pages.len()).sum();
+    let pages: usize = parts.into_iter().map(Part::journaled).sum();
     u32::try_from(pages).expect("memory and the spill file hold fewer than 2^32 pages")
 }
 
-/// Durably removes the journal, and all table files except `kept`.
+/// Durably removes the journal, and then all table files except `kept`. A journal that reappeared
+/// after a crash would need its tables, whereas a table that reappears is removed again.
 fn clear(disk: &dyn Disk, directory: &str, kept: [Option<TableFile>; 3]) -> Result<(), StoreError> {
     disk.remove(&journal_path(directory))?;
+    disk.sync_dir(directory)?;
     for (kind, file) in KINDS.into_iter().zip(kept) {
         table::remove_others(disk, directory, kind, file)?;
     }
-    Ok(disk.sync_dir(directory)?)
+    Ok(())
 }

@@ -68,7 +68,9 @@ pub(super) struct Part {
     /// `None` for the default database, whose generation stores an unfinished checkpoint.
     tenant: Option<Arc<Generation>>,
     pub(super) end: Arc<EntryEnd>,
-    pub(super) pages: Vec<PageNumber>,
+    pages: Vec<PageNumber>,
+    /// Number of `pages` that need the journal. The others are [appended](Self::append).
+    journaled: usize,
     phase: Phase,
 }
 
@@ -79,12 +81,22 @@ impl Part {
         tenant: Option<Arc<Generation>>,
         end: Arc<EntryEnd>,
     ) -> Self {
-        let base = {
+        let durable = {
             let mut state = generation.state();
             state.target = Some(end.version);
-            state.durable.version
+            state.durable.clone()
         };
-        let pages = generation.above_base(&end, base);
+        let pages = generation.above_base(&end, durable.version);
+        // An older pin may still read pages beyond the durable size, which then have their hashes.
+        let is_end_unused = || {
+            let sums = generation.sums.read();
+            sums.unwrap_or_else(PoisonError::into_inner).len() == durable.pages.0 as usize
+        };
+        // Recovery creates and cuts the files of a tenant only if the journal has pages for it.
+        let journaled = match tenant.is_none() && is_end_unused() {
+            true => pages.partition_point(|page| durable.pages.contains(*page)),
+            false => pages.len(),
+        };
         // A tenant without pages may have no files. Files that are too long are cut when opened.
         let phase = match tenant.is_some() && pages.is_empty() {
             true => Phase::Done,
@@ -94,8 +106,54 @@ impl Part {
             tenant,
             end,
             pages,
+            journaled,
             phase,
         }
+    }
+
+    /// Returns the number of pages that the journal needs.
+    pub(super) const fn journaled(&self) -> usize {
+        self.journaled
+    }
+
+    /// Returns the number of pages beyond the durable size that bypass the journal.
+    pub(super) const fn appended(&self) -> usize {
+        self.pages.len() - self.journaled
+    }
+
+    /// Writes and syncs a slice of the appended pages, starting with the one at index `from` among
+    /// them. Returns the index of the next one.
+    pub(super) fn append(
+        &self,
+        root: &Generation,
+        from: usize,
+        slice: &mut Slice<'_>,
+    ) -> Result<usize, StoreError> {
+        let most = slice.room(root.page_size.bytes() as usize);
+        let images = self.images_of(root, &self.pages[self.journaled + from..], most)?;
+        write_runs(root, &images, slice)?;
+        root.base.sync()?;
+        slice.written.pages += images.len() as u64;
+        Ok(from + images.len())
+    }
+
+    /// Like [`append`](Self::append), for the hashes of those pages.
+    pub(super) fn append_sums(
+        &self,
+        root: &Generation,
+        from: usize,
+        slice: &mut Slice<'_>,
+    ) -> Result<usize, StoreError> {
+        let rest = &self.pages[self.journaled + from..];
+        let pages = &rest[..rest.len().min(slice.room(SUM_BYTES))];
+        for run in pages.chunk_by(|page, next| page.get() + 1 == next.get()) {
+            let hash = |page: &PageNumber| root.hash_above_base(*page, self.end.version);
+            let bytes = Vec::from_iter(run.iter().map(hash).flat_map(u64::to_le_bytes));
+            let offset = (run[0].index() * SUM_BYTES) as u64;
+            slice.write(&*root.sums_file, offset, &bytes)?;
+        }
+        root.sums_file.sync()?;
+        Ok(from + pages.len())
     }
 
     pub(super) fn generation<'a>(&'a self, root: &'a Generation) -> &'a Generation {
@@ -145,16 +203,25 @@ impl Part {
         Ok(true)
     }
 
-    /// Returns up to `most` changed pages, starting at index `from`.
+    /// Returns up to `most` of the pages that need the journal, starting at index `from`.
     pub(super) fn images(
         &self,
         root: &Generation,
         from: usize,
         most: usize,
     ) -> Result<Vec<(PageNumber, Image)>, StoreError> {
+        self.images_of(root, &self.pages[from..self.journaled], most)
+    }
+
+    fn images_of(
+        &self,
+        root: &Generation,
+        pages: &[PageNumber],
+        most: usize,
+    ) -> Result<Vec<(PageNumber, Image)>, StoreError> {
         let generation = self.generation(root);
         let image = |page: &PageNumber| Ok((*page, generation.image(*page, self.end.version)?));
-        self.pages[from..].iter().take(most).map(image).collect()
+        pages.iter().take(most).map(image).collect()
     }
 
     /// Updates the files as far as `slice` allows.
@@ -194,18 +261,18 @@ impl Part {
         let (generation, page_size) = (self.generation(root), root.page_size);
         let page_bytes = page_size.bytes() as usize;
         let images = self.images(root, from, slice.room(page_bytes))?;
-        for run in images.chunk_by(|(page, _), (next, _)| page.get() + 1 == next.get()) {
-            let mut bytes = Vec::with_capacity(run.len() * page_bytes);
-            for (page, image) in run {
-                shield(generation, *page, self.end.version)?;
-                bytes.extend_from_slice(image);
-            }
-            slice.write(&*generation.base, run[0].0.offset(page_size), &bytes)?;
+        for (page, _) in &images {
+            shield(generation, *page, self.end.version)?;
         }
+        write_runs(generation, &images, slice)?;
         slice.written.pages += images.len() as u64;
         let next = from + images.len();
-        if next < self.pages.len() {
+        if next < self.journaled {
             return Ok(Phase::Base { next });
+        }
+        // An appended page has no old image in the file, but its chain may have one for a pin.
+        for page in &self.pages[self.journaled..] {
+            shield(generation, *page, self.end.version)?;
         }
         // An older pin may still read pages beyond the new size. In that case the file is truncated
         // the next time it is opened.
@@ -264,6 +331,23 @@ impl Part {
         generation.sums_file.set_len(self.sums_bytes())?;
         Ok(Phase::Done)
     }
+}
+
+/// Writes pages to the base file, with one call for each run of consecutive ones.
+fn write_runs(
+    generation: &Generation,
+    images: &[(PageNumber, Image)],
+    slice: &mut Slice<'_>,
+) -> Result<(), StoreError> {
+    let page_size = generation.page_size;
+    for run in images.chunk_by(|(page, _), (next, _)| page.get() + 1 == next.get()) {
+        let mut bytes = Vec::with_capacity(run.len() * page_size.bytes() as usize);
+        for (_, image) in run {
+            bytes.extend_from_slice(image);
+        }
+        slice.write(&*generation.base, run[0].0.offset(page_size), &bytes)?;
+    }
+    Ok(())
 }
 
 /// Saves the base file's image of `page` before it is overwritten, for the pins that still read

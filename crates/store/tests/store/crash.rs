@@ -173,6 +173,49 @@ fn checkpoint_succeeds_after_a_full_disk() {
     assert!(stopped > 5, "only {stopped} checkpoints were stopped");
 }
 
+/// Returns a store whose first checkpoint met a full disk at its `nth` call, and which has applied
+/// more entries since. Returns `None` if the checkpoint makes fewer calls.
+fn after_a_full_disk(nth: u64) -> Option<(SimulatedDisk, Model)> {
+    let (disk, mut random) = (SimulatedDisk::new(nth), Random(7));
+    let mut model = Model::new(Store::open(options(&disk, 1 << 20, 1 << 20)).unwrap());
+    let mut apply = |model: &mut Model| {
+        for _ in 0..12 {
+            model.publish(&mut random).unwrap();
+            model.finish(true);
+        }
+    };
+    apply(&mut model);
+    disk.inject(Fault::full(nth));
+    if checkpoint(&model.store).is_ok() && disk.injected() == 0 {
+        return None;
+    }
+    apply(&mut model);
+    Some((disk, model))
+}
+
+/// Rule 2: a checkpoint that failed may have left a complete journal, which relies on the pages
+/// that it appended. The next checkpoint appends others in their place.
+#[test]
+fn a_crash_in_the_checkpoint_after_a_failed_one_loses_nothing() {
+    let mut states = 0;
+    for nth in (1..).take_while(|nth| after_a_full_disk(*nth).is_some()) {
+        for inner in 1.. {
+            let (disk, model) = after_a_full_disk(nth).unwrap();
+            let durable = model.store.durable().position.map_or(0, |at| at.index);
+            disk.crash_at(inner);
+            if checkpoint(&model.store).is_ok() && !disk.is_dead() {
+                break;
+            }
+            for loss in [Loss::Nothing, Loss::Random { seed: inner }] {
+                let store = Store::open(options(&disk.crash(loss), 1 << 20, 1 << 20)).unwrap();
+                check_reopened(&store, &model.ends, durable);
+                states += 1;
+            }
+        }
+    }
+    report_states(states, "a crash after a full disk");
+}
+
 /// Rules 6 and 7: a corrupt byte in any file never leads to wrong data. Either the second copy is
 /// used or the corruption is reported.
 #[test]

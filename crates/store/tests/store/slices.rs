@@ -158,7 +158,14 @@ fn slices_never_exceed_a_mebibyte_between_syncs() {
             pages.1.div_ceil(pages.0.try_into().unwrap()),
         );
         assert_eq!(written.pages, u64::from(changed));
-        assert!(written.bytes > 2 * 4096 * u64::from(changed), "{written:?}");
+        // New pages bypass the journal.
+        let copies = if index == 1 { 1 } else { 2 };
+        let page_bytes = 4096 * u64::from(changed);
+        assert!(written.bytes > copies * page_bytes, "{written:?}");
+        assert!(
+            index > 1 || written.bytes < page_bytes / 10 * 11,
+            "{written:?}"
+        );
         assert!(
             steps >= written.bytes / SLICE_BYTES_MAX,
             "{steps} steps for {written:?}"
@@ -202,7 +209,9 @@ fn paused(activity: Activity, steps: u32) -> Option<Paused> {
     }
     model.pin(PinKind::Sql);
     crate::model::checkpoint(&model.store).unwrap();
-    for _ in 0..12 {
+    // The checkpoint both overwrites pages and appends some.
+    let pages_min = model.newest.count + 20;
+    while model.index < 24 || model.newest.count < pages_min {
         model.publish(&mut random).unwrap();
         model.finish(true);
     }
