@@ -601,6 +601,28 @@ fn shortest_encoding_is_chosen() {
     assert_eq!(with(appended), Encoding::Runs.id());
 }
 
+/// A sample selects the compression of a bulk write, which must still be the one that suits it.
+#[test]
+fn a_bulk_write_gets_the_compression_that_suits_its_pages() {
+    let old_image = |page: u32| Image::from(contents(1, u64::from(page) * 2, &[0; 4096]));
+    let images = (1..=200).map(|page| (number(page), old_image(page)));
+    let before = Database::new(4096, 200).changed(&images.collect(), PageCount(200));
+    let encoding = |new: &dyn Fn(u32) -> Vec<u8>| {
+        let change = |page| new_page(PreviousImage::Image(old_image(page)), new(page));
+        let pages = (1..=200).map(|page| (number(page), change(page)));
+        let case = Case::new(before.clone(), pages.collect(), 200);
+        let bytes = case.one();
+        case.assert_applies(&bytes);
+        bytes[1]
+    };
+    let moved = |page| contents(2, 0, &old_image(page));
+    assert_eq!(encoding(&moved), Encoding::Blocks.id());
+    let text = |page| format!("row {page:04}").repeat(512).into_bytes();
+    assert_eq!(encoding(&text), Encoding::CompressedRuns.id());
+    let random = |page| old_image(page + 1000).to_vec();
+    assert_eq!(encoding(&random), Encoding::Runs.id());
+}
+
 /// Declared lengths are checked against the input size before anything is allocated.
 #[test]
 fn lengths_beyond_the_input_are_rejected() {

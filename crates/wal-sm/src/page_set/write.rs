@@ -27,13 +27,37 @@ const SMALL_RUNS_BYTES: usize = 32;
 /// A page counts as rewritten if its runs take at least the page size divided by this number.
 const REWRITTEN_PART: usize = 8;
 
+/// From this size of the runs on, a sample decides which compression is tried. Trying both would be
+/// the largest cost of a bulk write that other threads can't share.
+const BULK_BYTES: usize = 512 << 10;
+
+/// The part of a bulk write's pages, and the minimum number, that its sample has.
+const SAMPLE_PART: usize = 16;
+const SAMPLE_PAGES_MIN: usize = 4;
+
+/// Returns whether blocks save at least an eighth of the bytes that compressed runs take, in a
+/// sample of neighboring pages. They take several times as long to make.
+fn are_blocks_worthwhile(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> bool {
+    let count = (pages.len() / SAMPLE_PART)
+        .max(SAMPLE_PAGES_MIN)
+        .min(pages.len());
+    let sample = &pages[(pages.len() - count) / 2..][..count];
+    let runs = put_runs(page_bytes, sample);
+    let compressed = put_compressed(&runs.bytes).len().min(runs.bytes.len());
+    let blocks = put_blocks(page_bytes, sample, &runs, &runs.rewritten(page_bytes));
+    blocks.len() <= compressed - compressed / 8
+}
+
 /// Returns the shortest of the encodings that are tried, preferring the earlier encoding on a tie.
 pub(super) fn encode(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> (Encoding, Vec<u8>) {
     let runs = put_runs(page_bytes, pages);
     let block_bytes = block_bytes(page_bytes, pages, &runs);
+    let is_bulk = runs.bytes.len() >= BULK_BYTES;
     let tries_blocks = block_bytes <= runs.bytes.len().saturating_mul(BLOCK_BYTES_PER_RUN_BYTE)
-        && runs.bytes.len() + block_bytes <= ENCODE_BYTES_MAX;
-    let compressed = Some((Encoding::CompressedRuns, put_compressed(&runs.bytes)));
+        && runs.bytes.len() + block_bytes <= ENCODE_BYTES_MAX
+        && (!is_bulk || are_blocks_worthwhile(page_bytes, pages));
+    let compressed = (!(is_bulk && tries_blocks))
+        .then(|| (Encoding::CompressedRuns, put_compressed(&runs.bytes)));
     let rewritten = runs.rewritten(page_bytes);
     let blocks = || {
         (
