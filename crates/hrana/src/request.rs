@@ -326,17 +326,28 @@ pub(crate) fn read<T: DeserializeOwned>(body: &[u8], items_max: usize) -> Result
 /// Counts the objects and arrays in a JSON text. Each takes at most a few hundred bytes once
 /// parsed.
 fn objects(body: &[u8]) -> usize {
-    let (mut count, mut quoted, mut escaped) = (0, false, false);
-    for byte in body {
+    let mut count = 0;
+    let mut rest = body;
+    while let Some((byte, after)) = rest.split_first() {
+        rest = after;
         match byte {
-            _ if escaped => escaped = false,
-            b'\\' => escaped = quoted,
-            b'"' => quoted = !quoted,
-            b'{' | b'[' if !quoted => count += 1,
+            b'"' => rest = after_string(rest),
+            b'{' | b'[' => count += 1,
             _ => {}
         }
     }
     count
+}
+
+/// Returns what follows the string whose contents `text` begins with.
+fn after_string(mut text: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', text) {
+        if text[at] == b'"' {
+            return &text[at + 1..];
+        }
+        text = text.get(at + 2..).unwrap_or_default();
+    }
+    &[]
 }
 
 #[cfg(test)]
@@ -410,6 +421,7 @@ mod tests {
     #[test]
     fn too_many_objects_are_rejected_before_parsing() {
         assert_eq!(objects(br#"{"a":"{[\"{","b":[{}]}"#), 3);
+        assert_eq!(objects(br#"["\\",{},"{\"#), 2);
         let body = format!(r#"{{"requests":[{}]}}"#, "{},".repeat(1000));
         let Err(HranaError::Protocol { code, .. }) = read::<PipelineBody>(body.as_bytes(), 100)
         else {

@@ -3,14 +3,36 @@
 
 pub(crate) use sqlrep_changes::json::{base64, bytes_as_text, float, integer, string};
 
+/// The digits of each byte, followed by a comma, and the length of that text.
+const ELEMENTS: [([u8; 4], u8); 256] = {
+    let mut elements = [([0; 4], 0); 256];
+    let mut byte = 0_u8;
+    loop {
+        let [hundreds, tens, ones] = [b'0' + byte / 100, b'0' + byte / 10 % 10, b'0' + byte % 10];
+        elements[byte as usize] = match byte {
+            0..10 => ([ones, b',', 0, 0], 2),
+            10..100 => ([tens, ones, b',', 0], 3),
+            100.. => ([hundreds, tens, ones, b','], 4),
+        };
+        if byte == u8::MAX {
+            break elements;
+        }
+        byte += 1;
+    }
+};
+
 /// Writes bytes as an array of numbers, such as `[1,2,3]`.
 pub(crate) fn byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'[');
-    for (at, byte) in bytes.iter().enumerate() {
-        if at > 0 {
-            out.push(b',');
-        }
-        integer(out, byte);
+    for byte in bytes {
+        // A copy of fixed size needs neither a call nor a branch.
+        let (text, length) = ELEMENTS[usize::from(*byte)];
+        let end = out.len() + usize::from(length);
+        out.extend_from_slice(&text);
+        out.truncate(end);
+    }
+    if !bytes.is_empty() {
+        out.pop();
     }
     out.push(b']');
 }
@@ -62,9 +84,11 @@ mod tests {
 
     #[test]
     fn blobs_can_be_written_as_numbers() {
-        let mut out = Vec::new();
-        byte_array(&mut out, &[222, 0]);
-        assert_eq!(out, b"[222,0]");
+        for bytes in [vec![], vec![222, 0], (0..=255).collect()] {
+            let mut out = Vec::new();
+            byte_array(&mut out, &bytes);
+            assert_eq!(out, serde_json::to_vec(&bytes).unwrap());
+        }
     }
 
     #[test]
