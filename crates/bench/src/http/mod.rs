@@ -16,6 +16,7 @@
 //! | secured | two | the cost of TLS and authentication |
 //! | rolling | one | the longest write gap during a rolling restart |
 //! | restart | one | the restart time of a killed node, and how much log it replays |
+//! | sustained | one | the rate of INSERTs with random keys after a long load |
 //!
 //! `sqlrep bench library` uses the same kind of cluster, through `libsqlrep` instead of HTTP, and
 //! `sqlrep bench changes` uses two such clusters to measure the change feed.
@@ -40,10 +41,13 @@ mod reads;
 mod restart;
 pub(crate) mod rolling;
 mod secured;
+mod sustained;
 mod writes;
 
 #[doc(hidden)]
 pub use neighbors::neighbors;
+#[doc(hidden)]
+pub use sustained::sustained;
 
 pub use changes::changes;
 #[cfg(unix)]

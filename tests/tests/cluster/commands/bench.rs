@@ -69,6 +69,7 @@ fn the_library_is_compared_with_plain_sqlite_and_with_fuse() {
     let wanted = [
         "point read, local / plain SQLite >= 1",
         "cold scan / plain SQLite <= 3",
+        "cold lookups / plain SQLite <= 3",
         "1 writer / 1 HTTP client >= 0.7",
         "8 writers / 1 writer >= 0.6",
         "8 writers: slowest writer / mean >= 0.5",
@@ -145,7 +146,7 @@ fn http_writes_report_all_figures_for_each_sync_floor() {
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn reads_kills_and_restart_report_their_figures() {
     let parts = [
-        "--only=bulk,reads,kills,restart",
+        "--only=bulk,reads,kills,restart,sustained",
         "--kills=1",
         "--load-s=1",
         "--database-mb=1",
@@ -163,6 +164,7 @@ fn reads_kills_and_restart_report_their_figures() {
         "kills with a gap above 1.5 s",
         "a follower killed: ready after",
         "a follower killed: log replayed",
+        "last third / first slice",
     ] {
         assert!(run.out.contains(expected), "{expected}: {}", run.out);
     }

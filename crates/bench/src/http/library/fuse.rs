@@ -1,6 +1,6 @@
 //! The same workloads through `sqlrep mount` and through the library, on the leader.
 
-use super::reads::{FILL_LARGE, NO_WRITES, scan_ms, vary_marker};
+use super::reads::{FILL_LARGE, NO_WRITES, SCAN, query_ms, vary_marker};
 use super::writes::rows_per_second;
 use super::{BUSY_TIMEOUT, Mounted, open, other};
 use crate::http::nodes::READY_TIMEOUT;
@@ -109,7 +109,7 @@ fn times(
     open: &dyn Fn() -> Result<Connection, BenchError>,
 ) -> Result<Times, BenchError> {
     let (clock, slice) = (&*bench.env.clock, bench.slice);
-    let scan = scan_ms(clock, open)? * 1e3;
+    let scan = query_ms(clock, SCAN, open)? * 1e3;
     let mut connection = open()?;
     // This slice fills the caches.
     plain::reads(&connection, clock, slice)?;

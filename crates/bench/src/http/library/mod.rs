@@ -84,6 +84,8 @@ impl Mounted {
         let flags = vec![
             format!("--mount={}", path(NODE_NUMBER).display()),
             format!("--mount-reads={reads}"),
+            // The cache that a node shares then holds only a fifth of the table of the cold reads.
+            "--memory=256MiB".to_owned(),
         ];
         let mut cluster = bench.cluster(name, bench.sync_floor, flags)?;
         cluster.delay = delay;

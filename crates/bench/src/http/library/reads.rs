@@ -1,4 +1,4 @@
-//! Point reads of cached pages, and a scan with an empty cache, on a follower.
+//! Point reads of cached pages, and a scan and lookups with an empty cache, on a follower.
 
 use super::{Mounted, open, other};
 use crate::http::HttpBench;
@@ -19,7 +19,12 @@ pub(super) const FILL_LARGE: &str = "CREATE TABLE large AS
     WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 250000)
     SELECT x, hex(randomblob(95)) AS text FROM n";
 
-const SCAN: &str = "SELECT sum(length(text)) FROM large";
+pub(super) const SCAN: &str = "SELECT sum(length(text)) FROM large";
+
+/// Fetches 2,000 scattered rows, nearly all from different pages.
+const LOOKUPS: &str =
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
+    SELECT sum((SELECT length(text) FROM large WHERE rowid = 1 + i * 2654435761 % 250000)) FROM n";
 
 struct Round {
     plain: Slice,
@@ -27,6 +32,8 @@ struct Round {
     linearizable: Slice,
     plain_scan_ms: f64,
     scan_ms: f64,
+    plain_lookups_ms: f64,
+    lookups_ms: f64,
 }
 
 pub(super) fn reads(
@@ -47,11 +54,16 @@ pub(super) fn reads(
     let uncached = vary_marker(mount, "uncached", |marker| marker.cache_mib = 0)?;
     let (clock, slice) = (&*bench.env.clock, bench.slice);
     let rounds = Rounds::run(bench.rounds, || {
-        // Opening a marker with a smaller cache empties the process's cache.
-        drop(open(&uncached)?);
+        let cold_ms = |sql| {
+            // Opening a marker with a smaller cache empties the process's cache.
+            drop(open(&uncached)?);
+            query_ms(clock, sql, &|| open(mount))
+        };
         let round = Round {
-            scan_ms: scan_ms(clock, &|| open(mount))?,
-            plain_scan_ms: scan_ms(clock, &|| open(&plain_path))?,
+            lookups_ms: cold_ms(LOOKUPS)?,
+            plain_lookups_ms: query_ms(clock, LOOKUPS, &|| open(&plain_path))?,
+            scan_ms: cold_ms(SCAN)?,
+            plain_scan_ms: query_ms(clock, SCAN, &|| open(&plain_path))?,
             plain: plain::reads(&plain, clock, slice)?,
             local: plain::reads(&local, clock, slice)?,
             linearizable: plain::reads(&linearizable, clock, slice)?,
@@ -76,14 +88,15 @@ pub(super) fn vary_marker(
     Ok(marker.path)
 }
 
-/// Returns the time that a new connection takes to scan the large table. The files of both kinds of
-/// database are in the operating system's cache.
-pub(super) fn scan_ms(
+/// Returns the time that a new connection takes to run a query. The files of both kinds of database
+/// are in the operating system's cache.
+pub(super) fn query_ms(
     clock: &dyn Clock,
+    sql: &str,
     open: &dyn Fn() -> Result<Connection, BenchError>,
 ) -> Result<f64, BenchError> {
     let began = clock.now();
-    let _sum: i64 = open()?.query_row(SCAN, [], |row| row.get(0))?;
+    let _sum: i64 = open()?.query_row(sql, [], |row| row.get(0))?;
     Ok(clock.now().since(began).as_secs_f64() * 1e3)
 }
 
@@ -107,6 +120,14 @@ fn report(rounds: Rounds<Round>) -> Report {
         row("cold scan of 50 MB", "ms", &|it| it.scan_ms),
         row("cold scan / plain SQLite", "x", &|it| {
             it.scan_ms / it.plain_scan_ms
+        })
+        .target(Target::AtMost(3.0)),
+        row("2,000 cold lookups, plain SQLite", "ms", &|it| {
+            it.plain_lookups_ms
+        }),
+        row("2,000 cold lookups", "ms", &|it| it.lookups_ms),
+        row("cold lookups / plain SQLite", "x", &|it| {
+            it.lookups_ms / it.plain_lookups_ms
         })
         .target(Target::AtMost(3.0)),
     ];

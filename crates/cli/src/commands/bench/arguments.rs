@@ -188,7 +188,7 @@ pub(crate) struct HttpArguments {
           value_parser = clap::value_parser!(u64).range(1..=100_000), hide_default_value = true)]
     pub(crate) database_mb: u64,
 
-    /// Duration of the write load before each restart, in seconds. Default: 60
+    /// Duration of the sustained load and of that before each restart, in seconds. Default: 60
     #[arg(long, value_name = "S", default_value_t = 60,
           value_parser = clap::value_parser!(u64).range(1..=86_400), hide_default_value = true)]
     pub(crate) load_s: u64,
@@ -430,6 +430,8 @@ pub(crate) enum HttpPart {
     Rolling,
     /// Restart time with a large database
     Restart,
+    /// INSERTs with random keys into a growing table, for `--load-s`
+    Sustained,
     /// Accepted for compatibility; the comparison with another build has been removed
     #[value(hide = true)]
     Releases,

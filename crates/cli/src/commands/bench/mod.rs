@@ -23,7 +23,7 @@ use failure::Failure;
 use printer::{Printer, describe_host, is_optimized};
 use sqlrep_bench::embedded::{self, EmbeddedBench};
 use sqlrep_bench::growth::{self, GrowthBench};
-use sqlrep_bench::http::{HttpBench, Part, changes, http};
+use sqlrep_bench::http::{HttpBench, Part, changes, http, sustained};
 use sqlrep_bench::large::{LargeBench, large};
 use sqlrep_bench::log::{LogBench, log};
 use sqlrep_bench::modes::{Comparison, Deployment, ModesBench, Workload, modes, page};
@@ -258,6 +258,9 @@ fn run_http(
     let wanted = |part| arguments.only.is_empty() || arguments.only.contains(&part);
     for (_, part) in all.into_iter().filter(|(part, _)| wanted(*part)) {
         http(&bench, part, on_report)?;
+    }
+    if wanted(HttpPart::Sustained) {
+        on_report(sustained(&bench, Duration::from_secs(arguments.load_s))?);
     }
     Ok(())
 }
