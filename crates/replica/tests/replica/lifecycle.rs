@@ -182,8 +182,12 @@ fn checkpoints_are_counted_with_their_times_and_bytes() {
     assert_eq!((first.completed, first.failed), (1, 0));
     let pages = node.base_file().len() as u64 / u64::from(PAGE_BYTES);
     assert_eq!(first.pages, pages);
-    // Each page is written once to the journal and once to the base file.
-    assert!(first.bytes > 2 * pages * u64::from(PAGE_BYTES), "{first:?}");
+    // New pages are written only to the base file.
+    assert_eq!(
+        first.bytes / (pages * u64::from(PAGE_BYTES)),
+        1,
+        "{first:?}"
+    );
     let times = node.replica.checkpoint_times();
     assert_eq!(times.counts.last(), Some(&1));
     assert!(times.sum > Duration::ZERO);

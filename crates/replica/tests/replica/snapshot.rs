@@ -355,34 +355,52 @@ fn install_concurrent_with_checkpoints_ends_in_the_installed_state() {
 /// do nothing, and a restart finds the installed state.
 #[test]
 fn install_between_two_steps_cancels_the_checkpoint() {
-    let (from, chunks) = sent();
+    let (begun, pauses) = install_at_each_step(|| Node::filled(20));
+    assert!(begun > 2, "{begun} of {pauses} pauses were after an append");
+    let (begun, pauses) = install_at_each_step(|| {
+        let mut node = Node::filled(20);
+        node.checkpoint();
+        node.entry(2, "UPDATE t SET b = replace(b, '0', '1')", true);
+        node
+    });
+    assert!(
+        begun > 2 && pauses > begun + 2,
+        "{begun} of {pauses} pauses were after the journal phase"
+    );
+}
+
+/// Installs a snapshot after each number of steps of a new node's next checkpoint. Returns how many
+/// of these pauses followed a write to the base file, and their total.
+fn install_at_each_step(new_node: impl Fn() -> Node) -> (u32, u32) {
+    let mut from = Node::filled(7);
+    from.entry(2, "DELETE FROM t WHERE a = 1", true);
+    from.entry(3, "DELETE FROM t WHERE a = 2", true);
+    let chunks = chunks(&mut from.replica.snapshot(SnapshotKind::Newest).unwrap());
     let (mut pauses, mut begun) = (0, 0);
     loop {
-        let mut to = Node::filled(20);
+        let mut to = new_node();
+        let (durable, base) = (to.replica.durable().id, to.base_file());
+        let completed = to.replica.checkpoints().completed;
         for _ in 0..pauses {
             to.replica.checkpoint_step(id(u64::MAX), true).unwrap();
         }
-        if to.replica.durable().id.is_some() {
-            break;
+        if to.replica.durable().id != durable {
+            return (begun, pauses);
         }
-        begun += u32::from(to.base_file().iter().any(|byte| *byte != 0));
+        begun += u32::from(to.base_file() != base);
         to.close_writer();
         let mut sink = to.replica.receive(from.replica.applied());
         fill(&mut sink, &chunks).unwrap();
         to.replica.install(sink).unwrap();
         let step = to.replica.checkpoint_step(id(u64::MAX), true).unwrap();
         assert_eq!(step, CheckpointStep::Done(from.replica.applied()));
-        assert_eq!(to.replica.checkpoints().completed, 0);
+        assert_eq!(to.replica.checkpoints().completed, completed);
         assert_eq!(to.anchor_pages(), from.anchor_pages());
         let again = to.crashed(Loss::Everything);
         assert_eq!(again.anchor_pages(), from.anchor_pages());
         assert!(again.store().verify_pages().unwrap().is_empty());
         pauses += 1;
     }
-    assert!(
-        begun > 2 && pauses > begun + 2,
-        "{begun} of {pauses} pauses were after the journal phase"
-    );
 }
 
 pub(crate) const LOSSES: [Loss; 3] = [Loss::Nothing, Loss::Everything, Loss::Random { seed: 1 }];

@@ -208,7 +208,8 @@ mod tests {
             assert!(text.contains(&format!("http://{}", node.http())), "{text}");
         }
         assert!(text.contains("curl -s http://127.0.0.1:"), "{text}");
-        let console = format!("Web console: http://{}/console/\n", plan.nodes[0].http());
+        // The tour kills the first node.
+        let console = format!("Web console: http://{}/console/\n", plan.nodes[1].http());
         assert!(text.contains(&console), "{text}");
         assert!(text.contains("removed on exit"), "{text}");
     }
