@@ -296,7 +296,8 @@ for sql in sys.argv[2].split(';'):
     for round in 1..=2 {
         let mut local = LocalCluster::start(directory, port, &["--data-dir=demo"]);
         let printed = local.printed();
-        assert_eq!(curl(&printed).status()["store"]["raft"]["state"], "Leader");
+        let first = Client::new(&addresses(&printed)[0]);
+        assert_eq!(first.status()["store"]["raft"]["state"], "Leader");
         let tour = Vec::from_iter(printed.lines().filter(|line| line.contains(" demo/")));
         assert_eq!(tour[1], "  kill -9 $(cat demo/1.pid)");
         let script = format!(
@@ -313,6 +314,8 @@ for sql in sys.argv[2].split(';'):
         until("the process ID is removed", || {
             (!directory.join("demo/1.pid").exists()).then_some(())
         });
+        let survivor = curl(&printed).status();
+        assert!(survivor["store"]["raft"]["state"].is_string(), "{survivor}");
         local.interrupt(&addresses(&printed)[1..]);
         assert!(!directory.join("demo/2.pid").exists());
     }

@@ -15,8 +15,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Prints its ID and that of a child, and adds a row to each database on every SIGUSR1.
+/// Prints its ID and that of a child, and adds a row to each database on every SIGUSR1. Each line
+/// is one write, because the supervisor logs to the same file.
 const PROGRAM: &str = "import os, signal, sqlite3, subprocess, sys
+sys.stdout.reconfigure(line_buffering=True, write_through=False)
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 child = subprocess.Popen(['sh', '-c', 'trap \"\" TERM; exec sleep 90'])
 databases = [sqlite3.connect(path, timeout=60) for path in sys.argv[1:]]
