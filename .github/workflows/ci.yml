@@ -76,6 +76,7 @@ jobs:
           - clients console litestream apps dqlite drivers backups django
           - packages
           - migrations
+          - machines
           - containers
           - cross-static
           - cross-arm
@@ -87,8 +88,8 @@ jobs:
     container:
       # `containers` runs on the host, which has Docker, kind, kubectl and helm.
       image: ${{ matrix.suites != 'containers' && 'rust:1.95.0-trixie' || '' }}
-      # `e2e`, `packages` and `migrations` use FUSE.
-      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations') && '--privileged' || '' }}
+      # `e2e`, `packages`, `migrations` and `machines` use FUSE.
+      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations' || matrix.suites == 'machines') && '--privileged' || '' }}
     env:
       CARGO_INCREMENTAL: "0"
     steps:
