@@ -16,14 +16,15 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Prints its ID and that of a child, and adds a row to each database on every SIGUSR1. Each line
-/// is one write, because the supervisor logs to the same file.
+/// is one write, because the supervisor logs to the same file. No message of the supervisor may
+/// contain the words by which the tests find these lines.
 const PROGRAM: &str = "import os, signal, sqlite3, subprocess, sys
 sys.stdout.reconfigure(line_buffering=True, write_through=False)
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 child = subprocess.Popen(['sh', '-c', 'trap \"\" TERM; exec sleep 90'])
 databases = [sqlite3.connect(path, timeout=60) for path in sys.argv[1:]]
 print('generation', os.environ['SQLREP_SINGLETON_GENERATION'])
-print('started', os.getpid(), child.pid, flush=True)
+print('process IDs:', os.getpid(), child.pid, flush=True)
 while signal.sigwait([signal.SIGUSR1]):
     done = 0
     for db in databases:
@@ -94,7 +95,7 @@ impl Supervisor {
 
     /// Returns the IDs of the newest program and of its child.
     pub(super) fn processes(&self) -> [i32; 2] {
-        let line = self.wait_for("started ");
+        let line = self.wait_for("process IDs: ");
         <[_; 2]>::from(line.split_once(' ').unwrap()).map(|id| id.parse().unwrap())
     }
 
@@ -165,7 +166,7 @@ fn assert_frozen_instance_is_fenced(
     stopped.into_iter().for_each(wait_for_end);
     drop(second);
     until("the first machine takes over again", || {
-        (first.lines("started ").len() == 2).then_some(())
+        (first.lines("process IDs: ").len() == 2).then_some(())
     });
     assert_eq!(first.write(), files);
     if is_fuse {

@@ -19,7 +19,7 @@ const WORKER: &str = "import os, sys
 from signal import *
 stops = [SIGTERM, SIGWINCH, SIGHUP]
 pthread_sigmask(SIG_BLOCK, stops + [SIGUSR1])
-print('started', os.getpid(), sys.argv[1], flush=True)
+print('process IDs:', os.getpid(), sys.argv[1], flush=True)
 print('stopping at', sigwait(stops).name, flush=True)
 sigwait([SIGUSR1])
 print('finished', flush=True)";
@@ -30,7 +30,7 @@ const SCRIPT: &str = r#"python3 -c "$0" "$(sleep 90 >/dev/null & echo $!)"; exit
 /// Listens after SIGUSR1, and responds with its address and with the status that the path names.
 const SERVER: &str = r"import os, resource, signal, socket, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-print('started', os.getpid(), resource.getrlimit(resource.RLIMIT_NOFILE)[0], flush=True)
+print('process IDs:', os.getpid(), resource.getrlimit(resource.RLIMIT_NOFILE)[0], flush=True)
 signal.sigwait([signal.SIGUSR1])
 host, port = sys.argv[1].split(':')
 listener = socket.create_server((host, int(port)))
