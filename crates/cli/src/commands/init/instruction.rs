@@ -30,9 +30,8 @@ pub(super) fn is_member(data: &Path) -> Result<bool, String> {
     Ok(is_used(data) && has_cluster(data).map_err(|error| error.to_string())?)
 }
 
-/// Stores the instruction in a data directory that belongs to no cluster.
-pub(super) fn instruct(directories: &Directories, first: &FirstStart) -> Result<(), String> {
-    let data = &directories.data;
+/// Makes a data directory ready for an instruction, or fails if a node needs it.
+pub(super) fn vacate(data: &Path) -> Result<(), String> {
     if is_member(data)? {
         return Err(format!(
             "{} has the data of a node; start that node, or move the data away first",
@@ -43,6 +42,13 @@ pub(super) fn instruct(directories: &Directories, first: &FirstStart) -> Result<
     if is_used(data) {
         discard(data).map_err(|error| format!("{error}; stop the node first"))?;
     }
+    Ok(())
+}
+
+/// Stores the instruction in a data directory that belongs to no cluster.
+pub(super) fn instruct(directories: &Directories, first: &FirstStart) -> Result<(), String> {
+    let data = &directories.data;
+    vacate(data)?;
     directories.create(data)?;
     files::replace(&data.join(FirstStart::FILE), &json!(first).to_string())
 }

@@ -37,7 +37,7 @@ use arguments::Renewal;
 use config::{CONFIG, Config};
 use directories::Directories;
 use files::{File, Reader};
-use instruction::{first_start, instruct, is_member};
+use instruction::{first_start, instruct, is_member, vacate};
 use names::{ADMIN, AUTHORITY, PASSWORD, SECRET};
 use secret::ClusterSecret;
 use shared::{choose_application, choose_secret};
@@ -88,6 +88,15 @@ fn init(arguments: &InitArguments) -> Result<String, String> {
             arguments.is_service(),
         )?;
     }
+    let needs_instruction = match first {
+        _ if keeps_data => false,
+        FirstStart::Join(_) => directories.data.join(FirstStart::FILE).exists(),
+        _ => true,
+    };
+    if needs_instruction {
+        // A rejection must come before the application's files are changed.
+        vacate(&directories.data)?;
+    }
     let mut applied = setup
         .map(|it| it.apply(&directories, &cluster))
         .transpose()?;
@@ -101,10 +110,8 @@ fn init(arguments: &InitArguments) -> Result<String, String> {
         }
     }
     // The configuration comes last, so that the command can be repeated after a failure.
-    match first {
-        _ if keeps_data => {}
-        FirstStart::Join(_) if !directories.data.join(FirstStart::FILE).exists() => {}
-        _ => instruct(&directories, &first)?,
+    if needs_instruction {
+        instruct(&directories, &first)?;
     }
     let mut all = all_files(&secret, &config, &addresses.0)?;
     if let Some(applied) = &applied {

@@ -200,6 +200,26 @@ fn the_secret_carries_the_service_and_a_joining_machine_keeps_its_file() {
 }
 
 #[test]
+fn a_restore_into_the_data_of_a_node_sets_up_no_service() {
+    let mut old = Machine::first(&[]);
+    old.node.kill();
+    let new = Machine::new();
+    fs::create_dir_all(new.path("app")).unwrap();
+    let (path, secret) = (new.path("app/a.db"), old.path("cluster-secret"));
+    let service = ["--service=notes", "--mount", &path];
+    let restore = [
+        "--restore",
+        "--secret",
+        &secret,
+        "--data-dir",
+        &old.path("data"),
+    ];
+    let rejected = new.init(&[&service[..], &restore[..]].concat());
+    fails(&rejected, "has the data of a node");
+    assert!(!Path::new(&path).is_symlink());
+}
+
+#[test]
 fn a_service_is_added_to_a_running_cluster_unless_that_has_data() {
     let mut machine = Machine::new();
     succeeds(machine.init(&[]));
