@@ -423,8 +423,7 @@ impl Client {
 
     pub(crate) fn json(&self, path: &str) -> Result<Value, ClientError> {
         let (status, text) = self.get(path)?;
-        check_status(status, &text)?;
-        serde_json::from_str(&text).map_err(|error| ClientError::Malformed(error.to_string()))
+        parse_json(status, &text)
     }
 
     /// Like [`json`](Self::json), but returns null if the node's release lacks the route.
@@ -433,8 +432,7 @@ impl Client {
         if status == StatusCode::NOT_FOUND {
             return Ok(Value::Null);
         }
-        check_status(status, &text)?;
-        serde_json::from_str(&text).map_err(|error| ClientError::Malformed(error.to_string()))
+        parse_json(status, &text)
     }
 
     /// Sends a request whose response only indicates success or failure.
@@ -451,14 +449,17 @@ impl Client {
     /// Posts a change, and returns the resulting state.
     pub(crate) fn change(&self, path: &str, body: &Value) -> Result<Value, ClientError> {
         let response = self.post(path, body)?;
-        check_status(response.status, &response.text)?;
-        serde_json::from_str(&response.text)
-            .map_err(|error| ClientError::Malformed(error.to_string()))
+        parse_json(response.status, &response.text)
     }
 
     fn get(&self, path: &str) -> Result<(StatusCode, String), ClientError> {
         read(self.start_get(path)?).map_err(ClientError::Malformed)
     }
+}
+
+fn parse_json(status: StatusCode, text: &str) -> Result<Value, ClientError> {
+    check_status(status, text)?;
+    serde_json::from_str(text).map_err(|error| ClientError::Malformed(error.to_string()))
 }
 
 /// Escapes a name for use in a path.

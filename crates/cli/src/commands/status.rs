@@ -11,6 +11,7 @@ use crate::output::terminal::{self, escape_control};
 use clap::Args;
 use serde_json::{Value, json};
 use std::fmt::Write;
+use std::panic::resume_unwind;
 use std::path::PathBuf;
 
 /// Flags of `sqlrep status`.
@@ -91,14 +92,24 @@ fn check(client: &Client) -> Result<(), String> {
 /// Formats the node's status and the member list as one JSON object.
 fn format_json(client: &Client) -> Result<String, ClientError> {
     let status = client.json("/status?leader")?;
-    let problems = problems(client, &status)?;
+    let [problems, mounts] = problems_and_mounts(client, &status)?;
     let all = json!({
         "status": status,
         "nodes": members(client)?,
         "problems": problems,
-        "mounts": mounts(client)?,
+        "mounts": mounts,
     });
     Ok(format!("{all:#}\n"))
+}
+
+/// Requests both lists at once, because each waits for a member that doesn't respond.
+fn problems_and_mounts(client: &Client, status: &Value) -> Result<[Value; 2], ClientError> {
+    std::thread::scope(|scope| {
+        let mounts = scope.spawn(|| mounts(client));
+        let problems = problems(client, status)?;
+        let mounts = mounts.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        Ok([problems, mounts])
+    })
 }
 
 /// Returns the problems of all members, or null if the node runs a release without that list.
@@ -136,7 +147,7 @@ fn mount_line(mount: &Value) -> String {
 pub(crate) fn summary(client: &Client, units: Units) -> Result<String, ClientError> {
     let status = client.json("/status?leader")?;
     let mut text = node_lines(&status, units);
-    let mounts = mounts(client)?;
+    let [problems, mounts] = problems_and_mounts(client, &status)?;
     text.extend(mounts.as_array().into_iter().flatten().map(mount_line));
     for (name, it) in status["sqlrep"]["leader"]["singletons"]
         .as_object()
@@ -155,7 +166,7 @@ pub(crate) fn summary(client: &Client, units: Units) -> Result<String, ClientErr
                 .expect("writing to a String can't fail");
         }
     }
-    for problem in problems(client, &status)?.as_array().into_iter().flatten() {
+    for problem in problems.as_array().into_iter().flatten() {
         let (node, message) = (text_at(problem, "/node"), text_at(problem, "/message"));
         writeln!(text, "problem    node {node}: {message}")
             .expect("writing to a String can't fail");
