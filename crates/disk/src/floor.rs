@@ -134,6 +134,14 @@ impl File for SyncFloorFile {
     fn size(&self) -> Result<u64, DiskError> {
         self.file.size()
     }
+
+    fn share(&self) -> Result<Option<crate::SharedFile>, DiskError> {
+        self.file.share()
+    }
+
+    fn has_other_links(&self) -> Result<bool, DiskError> {
+        self.file.has_other_links()
+    }
 }
 
 #[cfg(test)]

@@ -253,6 +253,19 @@ pub trait File: Send + Sync {
     /// Fails on an I/O error.
     fn size(&self) -> Result<u64, DiskError>;
 
+    /// Opens the file again, read-only, for another process. Returns `None` if the disk or the
+    /// operating system has no such descriptors.
+    #[doc(hidden)]
+    fn share(&self) -> Result<Option<SharedFile>, DiskError> {
+        Ok(None)
+    }
+
+    /// Returns whether the file has several names, as after a copy with hard links.
+    #[doc(hidden)]
+    fn has_other_links(&self) -> Result<bool, DiskError> {
+        Ok(false)
+    }
+
     /// Reads exactly `buf.len()` bytes at `offset`.
     ///
     /// # Errors
@@ -270,6 +283,23 @@ pub trait File: Send + Sync {
                 read,
             })
         }
+    }
+}
+
+/// A read-only descriptor that is meant for another process.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct SharedFile(pub std::fs::File);
+
+/// Frees the space of a file that is about to be deleted, which would otherwise stay in use for as
+/// long as a process has a [shared](File::share) descriptor. Succeeds if the file doesn't exist.
+#[doc(hidden)]
+pub fn free_space_of(disk: &dyn Disk, path: &str) -> Result<(), DiskError> {
+    match disk.open(path, OpenMode::Existing) {
+        Ok(file) if file.has_other_links()? => Ok(()),
+        Ok(file) => file.set_len(0),
+        Err(DiskError::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

@@ -318,6 +318,21 @@ impl File for RealFile {
         let metadata = self.file.metadata();
         Ok(metadata.map_err(self.failed(Operation::Size))?.len())
     }
+
+    /// A duplicate of the descriptor would be writable, and the file's path may have changed.
+    #[cfg(target_os = "linux")]
+    fn share(&self) -> Result<Option<crate::SharedFile>, DiskError> {
+        let own = std::os::fd::AsRawFd::as_raw_fd(&self.file);
+        let opened = fs::File::open(format!("/proc/self/fd/{own}"));
+        let file = opened.map_err(self.failed(Operation::Open))?;
+        Ok(Some(crate::SharedFile(file)))
+    }
+
+    #[cfg(unix)]
+    fn has_other_links(&self) -> Result<bool, DiskError> {
+        let metadata = self.file.metadata().map_err(self.failed(Operation::Size))?;
+        Ok(std::os::unix::fs::MetadataExt::nlink(&metadata) > 1)
+    }
 }
 
 /// Maximum file offset that the kernel accepts.

@@ -1,5 +1,7 @@
 //! The requests of one SQLite connection to the node, with reconnection and retries.
 
+mod pages;
+
 use std::io;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -103,6 +105,8 @@ pub(crate) struct Client {
     pub open_mode: OpenMode,
     /// Whether the program had the file in that directory open for writing at the time.
     pub is_file_writer: bool,
+    /// The number of pages that were read from the node's file.
+    pub direct_reads: u64,
     /// The database that this connection has reached, or empty. A later one may have its name.
     opened: String,
     sqlite_version: u32,
@@ -125,6 +129,7 @@ impl Client {
             marker,
             open_mode: OpenMode::Existing,
             is_file_writer: false,
+            direct_reads: 0,
             opened: String::new(),
             welcome: None,
             follows_marker: true,
@@ -408,6 +413,9 @@ impl Client {
             AnyResponse::Common(Response::Pinned(pinned)) => (pinned, None),
             AnyResponse::Common(Response::Outdated) if is_writer => return Err(Error::Outdated),
             AnyResponse::Common(other) => return Err(self.failure(Ok(other))),
+            AnyResponse::Hashes(_) => {
+                return Err(self.disconnect(&io::ErrorKind::InvalidData.into()));
+            }
         };
         let is_valid = |it: &Undecided| is_writer && has_page_size(&it.pages, &pinned.state);
         if !has_page_size(&pinned.pages, &pinned.state) || !undecided.iter().all(is_valid) {
@@ -437,50 +445,6 @@ impl Client {
     pub(crate) fn end_lease(&mut self) {
         if let Some(link) = self.link() {
             link.end_lease();
-        }
-    }
-
-    pub(crate) fn cache(&self, state: &State, pages: &Pages) {
-        self.database.with(|database| {
-            for (number, image) in pages.iter() {
-                database.cache.insert(state, number, image);
-            }
-        });
-    }
-
-    /// Fills `image` with a page from the process's cache or the node's, or returns false.
-    pub(crate) fn read_cached(&self, state: &State, number: u32, image: &mut [u8]) -> bool {
-        let (is_cached, shared) = self.database.with(|database| {
-            let found = database.cache.get(state, number);
-            match found.map(|found| image.copy_from_slice(found)) {
-                Some(()) => (true, None),
-                None => (false, database.shared_cache.clone()),
-            }
-        });
-        is_cached || shared.is_some_and(|shared| shared.read(state, number, image))
-    }
-
-    /// Reads page `first` and up to `count - 1` following pages.
-    pub(crate) fn read(&mut self, state: State, first: u32, count: u32) -> Result<Pages> {
-        let request = Request::Read {
-            state,
-            first,
-            count,
-        };
-        let mut backoff = self.backoff();
-        loop {
-            match self.call(&request, backoff.limit()) {
-                Ok(Response::Pages(pages))
-                    if pages.get(first).is_some() && has_page_size(&pages, &state) =>
-                {
-                    self.cache(&state, &pages);
-                    return Ok(pages);
-                }
-                other => {
-                    self.end_lease();
-                    backoff.pause_after(self.failure(other))?;
-                }
-            }
         }
     }
 
@@ -602,14 +566,7 @@ impl Client {
     /// Sends a report on the current link. A node of an earlier release counts as agreeing.
     fn report(&mut self, work: Work, limit: Instant) -> Result<Response> {
         self.with_link(|link| {
-            if link.accepts_work.is_none() {
-                link.send(&Request::Status)?;
-                link.accepts_work = match link.receive(limit)? {
-                    Response::Status(text) => Some(text.lines().any(|line| line == STATUS_LINE)),
-                    other => return Ok(other),
-                };
-            }
-            if link.accepts_work == Some(false) {
+            if !link.is_announced(STATUS_LINE, limit)? {
                 return Ok(Response::Granted);
             }
             link.send_other(&AnyRequest::Work(work))?;

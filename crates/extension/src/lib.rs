@@ -52,6 +52,7 @@ mod control;
     reason = "the module is internal to sqlrep"
 )]
 pub mod direct;
+mod direct_reads;
 mod directory;
 mod error;
 #[allow(
@@ -60,6 +61,7 @@ mod error;
 )]
 mod ffi;
 mod generation;
+mod hashes;
 mod header;
 #[cfg(target_os = "linux")]
 mod held;
@@ -72,6 +74,7 @@ mod process;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
 mod removal;
+mod scans;
 mod scratch;
 mod session;
 mod sleep;

@@ -8,7 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sqlrep_pages_wire::{Level, Message, Pinned, Request, State, Welcome, board, read_message};
+use sqlrep_pages_wire::{
+    Level, Message, Pinned, Request, Response, State, Welcome, board, read_message,
+};
 
 use crate::board::{Board, SharedCache};
 use crate::ffi::clock::continuous_time;
@@ -27,9 +29,9 @@ struct Socket {
     stream: Option<UnixStream>,
     owner: Owner,
     deadline: Instant,
-    /// Whether the first response is still due. The node's shared cache may come with it.
-    is_new: bool,
-    cache: Option<File>,
+    /// Whether a file may come with the next response. The shared cache comes with the first.
+    expects_file: bool,
+    file: Option<File>,
 }
 
 impl Socket {
@@ -43,11 +45,11 @@ impl Read for Socket {
         if !os::wait_until_readable(self.stream().as_raw_fd(), self.deadline)? {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        if !self.is_new {
+        if !self.expects_file {
             return self.stream().read(buffer);
         }
-        let (bytes, cache) = shared::receive(self.stream(), buffer)?;
-        (self.is_new, self.cache) = (false, cache);
+        let (bytes, file) = shared::receive(self.stream(), buffer)?;
+        (self.expects_file, self.file) = (false, file);
         Ok(bytes)
     }
 }
@@ -95,8 +97,8 @@ pub(crate) struct Link {
     /// The board and this link's slot.
     slot: Option<(Arc<Board>, u32)>,
     lease: Option<Lease>,
-    /// Whether the node accepts reports of work, once the client has asked.
-    pub accepts_work: Option<bool>,
+    /// The node's status, once the client has asked which requests the node knows.
+    status: Option<String>,
 }
 
 impl Link {
@@ -108,8 +110,8 @@ impl Link {
             stream: Some(stream),
             owner: Owner::current(),
             deadline: Instant::now(),
-            is_new: true,
-            cache: None,
+            expects_file: true,
+            file: None,
         };
         Ok(Self {
             socket: BufReader::with_capacity(BUFFER_BYTES, socket),
@@ -117,7 +119,7 @@ impl Link {
             unsent_bytes: 0,
             slot: None,
             lease: None,
-            accepts_work: None,
+            status: None,
         })
     }
 
@@ -153,6 +155,32 @@ impl Link {
         read_message(&mut self.socket, &mut self.buffer)
     }
 
+    /// Like [`receive`](Self::receive), and also returns a file that came with the response.
+    pub(crate) fn receive_with_file<M: Message>(
+        &mut self,
+        deadline: Instant,
+    ) -> io::Result<(M, Option<File>)> {
+        self.socket.get_mut().expects_file = true;
+        let message = self.receive(deadline)?;
+        Ok((message, self.socket.get_mut().file.take()))
+    }
+
+    /// Returns whether the node's status has `line`, with which it announces a request.
+    pub(crate) fn is_announced(&mut self, line: &str, deadline: Instant) -> io::Result<bool> {
+        if self.status.is_none() {
+            self.send(&Request::Status)?;
+            self.status = match self.receive(deadline)? {
+                Response::Status(text) => Some(text),
+                other => return Err(io::Error::other(format!("the status was {other:?}"))),
+            };
+        }
+        Ok(self
+            .status
+            .iter()
+            .flat_map(|it| it.lines())
+            .any(|it| it == line))
+    }
+
     /// Returns whether a response or the end of the connection has arrived.
     pub(crate) fn is_readable(&self) -> bool {
         !self.socket.buffer().is_empty()
@@ -166,7 +194,7 @@ impl Link {
         welcome: &Welcome,
         database: &DatabaseId,
     ) -> io::Result<()> {
-        let cache = self.socket.get_mut().cache.take();
+        let cache = self.socket.get_mut().file.take();
         if cache.is_none() {
             drop(database.with(|database| database.shared_cache.take()));
         }

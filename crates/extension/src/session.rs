@@ -114,10 +114,12 @@ impl Session {
             Level::Local => "none",
         };
         format!(
-            "last_error: {}\nsocket: {}\nlevel: {level}\ncached_pages: {}\n{}",
+            "last_error: {}\nsocket: {}\nlevel: {level}\ncached_pages: {}\n\
+             pages_read_directly: {}\n{}",
             self.last_error.as_deref().unwrap_or("none"),
             self.client.marker.socket.display(),
             self.client.database.with(|database| database.cache.len()),
+            self.client.direct_reads,
             node.trim_end(),
         )
     }

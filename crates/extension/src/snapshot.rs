@@ -5,43 +5,15 @@ use sqlrep_file_format::page::{lock_page, u32_at};
 use sqlrep_pages_wire::{CommitKey, IMAGE_BYTES_MAX, Pages, State};
 
 use crate::client::{Begun, Client};
+use crate::direct_reads::DirectReads;
 use crate::error::{Error, Result};
 use crate::overlay::Overlay;
+use crate::scans::Scans;
 use crate::{commit, header};
-
-/// Maximum number of pages that a scan can skip, for example those of an index, and still count as
-/// sequential.
-const SCAN_GAP_MAX: u32 = 8;
 
 /// Maximum number of committed pages that are copied to the process's cache. A bulk write would
 /// otherwise displace the pages that are being read, and its COMMIT would wait for the copies.
 const CACHED_COMMIT_PAGES_MAX: usize = 32;
-
-/// The two most recent series of ascending reads, each as its next page and its last read size.
-/// With two, the occasional interior page of a b-tree doesn't interrupt the scan of its leaves.
-#[derive(Default)]
-struct Scans([(u32, u32); 2]);
-
-impl Scans {
-    /// Returns how many pages to request after a cache miss on page `number`.
-    fn read_size(&mut self, number: u32, size_max: u32) -> u32 {
-        let continues = |(next, size): (u32, u32)| {
-            size > 0
-                && number
-                    .checked_sub(next)
-                    .is_some_and(|gap| gap <= SCAN_GAP_MAX)
-        };
-        if !continues(self.0[0]) {
-            self.0.swap(0, 1);
-        }
-        let size = match self.0[0] {
-            scan if continues(scan) => (scan.1 * 4).min(size_max),
-            _ => 1,
-        };
-        self.0[0] = (number.saturating_add(size), size);
-        size
-    }
-}
 
 pub(crate) struct Snapshot {
     pinned: State,
@@ -63,6 +35,7 @@ pub(crate) struct Snapshot {
     /// Whether those commits may have failed.
     is_lost: bool,
     scans: Scans,
+    direct: DirectReads,
 }
 
 impl Snapshot {
@@ -82,6 +55,7 @@ impl Snapshot {
             predecessor,
             is_lost: false,
             scans: Scans::default(),
+            direct: DirectReads::new(begun.state),
         }
     }
 
@@ -181,28 +155,45 @@ impl Snapshot {
             image.fill(0);
             return Ok(());
         }
-        if self.received.get(number).is_none() {
-            if client.read_cached(&self.pinned, number, image) {
-                return Ok(());
-            }
-            let size_max = u32::try_from(IMAGE_BYTES_MAX / image.len()).unwrap_or(1);
-            let count = self.scans.read_size(number, size_max);
-            self.received = match (client.read(self.pinned, number, count), self.base) {
-                // The node has restarted since the connection's own commit, which is then the only
-                // state that it can still provide. The overlay hides the pages that differ.
-                (Err(Error::SnapshotLost(_)), Some(base)) if base != self.pinned => {
-                    let pages = client.read(base, number, count)?;
-                    self.pinned = base;
-                    pages
-                }
-                (result, _) => result?,
-            };
+        if let Some(received) = self.received.get(number) {
+            image.copy_from_slice(received);
+            return Ok(());
         }
-        image.copy_from_slice(
-            self.received
-                .get(number)
-                .expect("the client checks responses"),
-        );
+        let is_read = client.read_cached(&self.pinned, number, image)
+            || self.direct.read(client, number, image)
+            || client.read_shared(&self.pinned, number, image);
+        if is_read {
+            return Ok(());
+        }
+        self.request(client, number, image)
+    }
+
+    /// Reads a page of the pinned state with the help of the node.
+    fn request(&mut self, client: &mut Client, number: u32, image: &mut [u8]) -> Result<()> {
+        let size_max = u32::try_from(IMAGE_BYTES_MAX / image.len()).unwrap_or(1);
+        let count = self.scans.read_size(number, size_max);
+        let backoff = client.backoff();
+        if self
+            .direct
+            .learn_hashes(client, number, count, backoff.limit())?
+            && self.direct.read(client, number, image)
+        {
+            return Ok(());
+        }
+        self.received = match (client.read(self.pinned, number, count, backoff), self.base) {
+            // The node has restarted since the connection's own commit, which is then the only
+            // state that it can still provide. The overlay hides the pages that differ.
+            (Err(Error::SnapshotLost(_)), Some(base)) if base != self.pinned => {
+                let pages = client.read(base, number, count, client.backoff())?;
+                self.pinned = base;
+                self.direct = DirectReads::new(base);
+                pages
+            }
+            (result, _) => result?,
+        };
+        self.direct.renew();
+        let received = self.received.get(number);
+        image.copy_from_slice(received.expect("the client checks responses"));
         Ok(())
     }
 
@@ -304,17 +295,5 @@ impl Snapshot {
                 (client.database).with(|database| database.cache.insert(&state, number, image));
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn read_ahead_grows_during_a_scan_and_survives_one_other_read() {
-        let mut scans = Scans::default();
-        let sizes = [100, 101, 107, 9_000, 123, 187, 5, 700, 251].map(|n| scans.read_size(n, 64));
-        assert_eq!(sizes, [1, 4, 16, 1, 64, 64, 1, 1, 1]);
     }
 }

@@ -89,6 +89,8 @@ pub use options::OwnSockets;
 pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
 pub use session::SESSIONS_MAX;
 pub use settings::{ClusterSettings, Difference};
+#[doc(hidden)]
+pub use sqlrep_disk::SharedFile;
 pub use sqlrep_replica::CheckpointPolicy;
 pub use sqlrep_transport_tcp::LinkTls;
 pub use timeouts::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};

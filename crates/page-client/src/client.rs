@@ -2,6 +2,7 @@
 
 use crate::{Change, Image};
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse};
+use sqlrep_pages_wire::hashes::HashRequest;
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::singleton::{self, Reply};
 use sqlrep_pages_wire::work::Work;
@@ -32,7 +33,7 @@ impl From<WireError> for ClientError {
     }
 }
 
-fn unexpected(response: &Response) -> ClientError {
+fn unexpected(response: &impl std::fmt::Debug) -> ClientError {
     ClientError::Violation(format!("unexpected response {response:?}"))
 }
 
@@ -151,6 +152,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
+    /// Requests the hashes of the first block of pages.
+    #[doc(hidden)]
+    pub async fn hashes(&mut self, state: State) -> Result<Vec<u64>, ClientError> {
+        let request = AnyRequest::Hashes(HashRequest { state, block: 0 });
+        send(&mut self.stream, &request).await?;
+        match read(&mut self.stream).await? {
+            AnyResponse::Hashes(hashes) => Ok(hashes),
+            AnyResponse::Common(Response::Failed(failure)) => Err(ClientError::Failed(failure)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Pins a state and updates the copy, by reading only the pages that the node reports as
     /// changed. The copy must then have the state's checksum.
     pub async fn begin(&mut self, level: Level) -> Result<Pinned, ClientError> {
@@ -250,7 +263,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             AnyResponse::Common(Response::Failed(failure)) => {
                 return Err(ClientError::Failed(failure));
             }
-            AnyResponse::Common(other) => return Err(unexpected(&other)),
+            other => return Err(unexpected(&other)),
         };
         let bytes = undecided.state.pages as usize * self.image.page_bytes;
         self.image.bytes.resize(bytes, 0);

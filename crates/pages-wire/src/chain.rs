@@ -28,6 +28,8 @@ pub enum AnyRequest {
     },
     /// A report, for a node that has announced that it accepts them.
     Work(crate::work::Work),
+    /// A request for the hashes of pages, for a node that has announced direct reads.
+    Hashes(crate::hashes::HashRequest),
 }
 
 /// Any message from the node after its welcome.
@@ -37,6 +39,8 @@ pub enum AnyResponse {
     Common(Response),
     /// A durable state without any pages, and the commits that follow it.
     Undecided(Pinned, Undecided),
+    /// The hashes of a block's pages, in order.
+    Hashes(Vec<u64>),
 }
 
 /// The effect of commits that may still be lost. No cache may keep it.

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use crate::chain::{AnyRequest, AnyResponse, Undecided};
 use crate::directory::{self, OpenMode};
+use crate::hashes::{BLOCK_PAGES, HashRequest};
 use crate::opening::{Application, Opening};
 use crate::singleton::{self, Action, Incumbent, Reply, Watch};
 use crate::work::Work;
@@ -203,6 +204,19 @@ impl Field for Vec<u32> {
     }
 }
 
+/// The hashes of a block.
+impl Field for Vec<u64> {
+    fn put(&self, out: &mut Vec<u8>) {
+        encoded_length(self.len()).put(out);
+        out.extend(self.iter().flat_map(|hash| hash.to_le_bytes()));
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        let (hashes, _) = take_items(input, 8, BLOCK_PAGES as usize)?.as_chunks();
+        Ok(hashes.iter().copied().map(u64::from_le_bytes).collect())
+    }
+}
+
 impl Field for Pages {
     fn put(&self, out: &mut Vec<u8>) {
         self.numbers.put(out);
@@ -261,6 +275,11 @@ record! {
         is_page_size(welcome.page_size as usize) && welcome.slot.unwrap_or(0) < board::SLOTS
     },
     "the page size or the slot is invalid"
+}
+record! {
+    HashRequest { state, block },
+    |request: &HashRequest| request.first_page().is_some(),
+    "the block is outside the database"
 }
 record! { Hello { cluster, process, program, sqlite_version, wait_ms, wants_slot } }
 record! { Pinned { state, counter, changed, pages } }
@@ -410,6 +429,7 @@ impl Message for AnyRequest {
             Self::BeginWriting { level, since } => frame!(out, 17, level, since),
             Self::Work(Work::Continues(base)) => frame!(out, 18, base),
             Self::Work(Work::Uploads(bytes)) => frame!(out, 19, bytes),
+            Self::Hashes(request) => frame!(out, 23, request),
         }
     }
 
@@ -422,6 +442,7 @@ impl Message for AnyRequest {
             },
             18 => Self::Work(Work::Continues(Field::take(input)?)),
             19 => Self::Work(Work::Uploads(Field::take(input)?)),
+            23 => Self::Hashes(Field::take(input)?),
             _ => return Request::decode(body).map(Self::Common),
         };
         check(input.is_empty(), "the request has trailing bytes").map(|()| request)
@@ -433,14 +454,17 @@ impl Message for AnyResponse {
         match self {
             Self::Common(response) => response.encode(out),
             Self::Undecided(pinned, undecided) => frame!(out, 142, pinned, undecided),
+            Self::Hashes(hashes) => frame!(out, 145, hashes),
         }
     }
 
     fn decode(body: &[u8]) -> Result<Self, WireError> {
-        let Some(input) = &mut body.strip_prefix(&[142]) else {
-            return Response::decode(body).map(Self::Common);
+        let input = &mut &*body;
+        let response = match u8::take(input)? {
+            142 => Self::Undecided(Field::take(input)?, Field::take(input)?),
+            145 => Self::Hashes(Field::take(input)?),
+            _ => return Response::decode(body).map(Self::Common),
         };
-        let response = Self::Undecided(Field::take(input)?, Field::take(input)?);
         check(input.is_empty(), "the response has trailing bytes").map(|()| response)
     }
 }

@@ -36,6 +36,8 @@ mod codec;
 #[doc(hidden)]
 pub mod directory;
 mod error;
+#[doc(hidden)]
+pub mod hashes;
 mod marker;
 mod message;
 #[doc(hidden)]
@@ -47,6 +49,7 @@ pub mod shared_pages;
 pub mod singleton;
 #[doc(hidden)]
 pub mod work;
+mod xxh3;
 
 pub use codec::{BODY_BYTES_MAX, HEADER_BYTES, Message, TEXT_BYTES_MAX, body_length, read_message};
 pub use error::WireError;

@@ -316,6 +316,31 @@ impl Generation {
         seen.map(|link| link.hash).or_else(|| self.base_hash(page))
     }
 
+    /// Like `known_hash`, for consecutive pages, with 0 for an unknown hash. It locks each shard
+    /// only once.
+    pub(crate) fn known_hashes(&self, first: PageNumber, count: usize, at: Version) -> Vec<u64> {
+        let mut hashes = vec![0; count];
+        let step = self.shards.len();
+        for (start, page) in numbers(first.get(), u32::MAX)
+            .take(count.min(step))
+            .enumerate()
+        {
+            let shard = self.read_shard(page);
+            let sums = self.sums.read().unwrap_or_else(PoisonError::into_inner);
+            for offset in (start..count).step_by(step) {
+                hashes[offset] = sums.get(first.index() + offset).copied().unwrap_or(0);
+            }
+            drop(sums);
+            for (page, chain) in shard.range(page..) {
+                let Some(hash) = hashes.get_mut(page.index() - first.index()) else {
+                    break;
+                };
+                *hash = chain.at(at).map_or(*hash, |link| link.hash);
+            }
+        }
+        hashes
+    }
+
     fn newest_hash(&self, page: PageNumber) -> u64 {
         self.hash(page, Version(u64::MAX))
     }

@@ -13,7 +13,7 @@ use crate::slots::Slots;
 use crate::table::{self, KEYS, MANIFEST, TAIL};
 use crate::tenants::{self, manifest};
 use crate::{Checksum, Metadata, Options, PageCount, PageSize, StoreError, page_hash};
-use sqlrep_disk::{Disk, DiskError, File, OpenMode};
+use sqlrep_disk::{Disk, DiskError, File, OpenMode, free_space_of};
 use sqlrep_env::Lock;
 use std::ops::Range;
 use std::sync::Arc;
@@ -115,7 +115,9 @@ pub(crate) fn generations(disk: &dyn Disk) -> Result<Vec<u64>, StoreError> {
 fn remove_others(disk: &dyn Disk, live: u64) -> Result<(), StoreError> {
     for number in generations(disk)? {
         if number != live {
-            disk.remove_dir(&generation_dir(number))?;
+            let directory = generation_dir(number);
+            free_space_of(disk, &format!("{directory}/main.db"))?;
+            disk.remove_dir(&directory)?;
         }
     }
     disk.sync_dir("db")?;

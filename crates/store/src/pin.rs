@@ -87,6 +87,26 @@ impl Pin {
         Ok(hash.expect("a page within a pinned size has an image"))
     }
 
+    /// Returns the hashes of at most `count_max` pages from `first` on, as far as they are within
+    /// the pinned size. The value for the lock page is meaningless.
+    #[doc(hidden)]
+    pub fn hashes(&self, first: PageNumber, count_max: usize) -> Result<Vec<u64>, StoreError> {
+        let count = count_max.min((self.end.pages.0 as usize).saturating_sub(first.index()));
+        let hashes = self.generation.known_hashes(first, count, self.end.version);
+        // Check after the lookup, as in `read`.
+        if self.is_revoked() {
+            return Err(StoreError::PinEnded);
+        }
+        Ok(hashes)
+    }
+
+    /// Opens the base file read-only, if another process can use it. Any of its pages may belong to
+    /// another state, so the reader must compare each with its [hash](Self::hashes).
+    #[doc(hidden)]
+    pub fn share_base(&self) -> Result<Option<sqlrep_disk::SharedFile>, StoreError> {
+        Ok(self.generation.base.share()?)
+    }
+
     /// Returns the pages of this applied state that were written or added since `earlier`, in
     /// ascending order and without the lock page.
     ///

@@ -1,7 +1,9 @@
 //! Deletes replaced generations once no reader uses them.
 //!
 //! A large file is truncated in steps. Freeing a gigabyte at once, with the resulting discard
-//! requests to the drive, would stall the log's syncs.
+//! requests to the drive, would stall the log's syncs. Every base file is empty before it is
+//! deleted, because an idle client of a mount may have it open (decision 0012). A file that has
+//! another name belongs to someone else too, and is never truncated.
 //!
 //! Invariant: a generation is deleted only if `db/current` durably refers to another generation and
 //! no pin holds it. A crash may therefore leave it in any state, because the next open removes it
@@ -16,11 +18,14 @@ use std::sync::{Arc, Weak};
 /// Maximum number of bytes freed between two syncs.
 const TRUNCATE_BYTES_MAX: u64 = 16 << 20;
 
-/// Frees the end of a large file. Returns false if the file is small enough to be deleted at once.
+/// Frees the end of a file. Returns false once the file can be deleted.
 pub(crate) fn shrink(file: &dyn File) -> Result<bool, StoreError> {
+    if file.has_other_links()? {
+        return Ok(false);
+    }
     let left = file.size()?.saturating_sub(TRUNCATE_BYTES_MAX);
+    file.set_len(left)?;
     if left > 0 {
-        file.set_len(left)?;
         file.sync()?;
     }
     Ok(left > 0)

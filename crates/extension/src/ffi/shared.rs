@@ -1,4 +1,5 @@
-//! Receives the descriptor of the node's shared cache, which exists only on Linux.
+//! Receives the descriptors of the shared cache and the database file, which a node passes only on
+//! Linux.
 
 #[cfg(target_os = "linux")]
 pub(crate) use linux::receive;

@@ -292,6 +292,7 @@ impl Shared {
             return None;
         }
         let request = match request {
+            AnyRequest::Hashes(_) => panic!("the stand-in offers no direct reads"),
             AnyRequest::Common(request) => request,
             AnyRequest::Work(work) => {
                 self.reports.push(work);

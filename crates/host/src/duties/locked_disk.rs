@@ -146,6 +146,14 @@ impl File for LockedFile {
     fn size(&self) -> Result<u64, DiskError> {
         self.file.size()
     }
+
+    fn share(&self) -> Result<Option<sqlrep_disk::SharedFile>, DiskError> {
+        self.file.share()
+    }
+
+    fn has_other_links(&self) -> Result<bool, DiskError> {
+        self.file.has_other_links()
+    }
 }
 
 #[cfg(test)]

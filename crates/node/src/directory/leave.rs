@@ -13,6 +13,7 @@ use crate::NodeError;
 use sqlrep_core::ClusterId;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
 use sqlrep_host::duties::replace;
+use std::path::Path;
 
 const MARK: &str = "left";
 
@@ -109,6 +110,10 @@ fn clear(disk: &dyn Disk, directory: &str) -> Result<(), DiskError> {
         if disk.list(&path).is_ok() {
             clear(disk, &path)?;
         } else {
+            // An idle client of a mount may still have a database file open.
+            if Path::new(&name).extension().is_some_and(|it| it == "db") {
+                sqlrep_disk::free_space_of(disk, &path)?;
+            }
             disk.remove(&path)?;
         }
     }

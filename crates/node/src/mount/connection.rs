@@ -12,16 +12,19 @@ use super::socket::Mount;
 use super::state::Mounts;
 use super::{GRACE, stopped};
 use sqlrep_core::{ClusterId, LogIndex};
+use sqlrep_disk::SharedFile;
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, is_undecided};
+use sqlrep_pages_wire::hashes::{self, HashRequest};
 use sqlrep_pages_wire::opening::{OPENED, Opening};
 use sqlrep_pages_wire::work::{STATUS_LINE, Work};
 use sqlrep_pages_wire::{
     CommitKey, Failure, FailureKind, Hello, Level, Message, Request, Response, State, Welcome,
     WireError,
 };
-use sqlrep_store::Pin;
+use sqlrep_store::{PageNumber, Pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -278,6 +281,10 @@ impl Connection {
                 }
                 Ok(Some(Response::Granted.into()))
             }
+            AnyRequest::Hashes(request) => {
+                let share = Box::pin(self.share(request, frames.files.as_ref()));
+                unless_stopped(stopping, is_open, share).await.map(Some)
+            }
         }
     }
 
@@ -312,7 +319,7 @@ impl Connection {
             Request::Write(_) if self.mount.options.read_only => {}
             Request::Write(pages) => self.written.add(&self.mounts.node.workers, pages).await,
             Request::Release => return Ok(Some(self.release().await)),
-            Request::Status => return Ok(Some(self.status())),
+            Request::Status => return Ok(Some(self.status(frames.files.is_some()))),
             Request::Begin { level, since } => {
                 let begin = self.begin(level, since);
                 return unless_stopped(stopping, || has_writer, begin)
@@ -446,9 +453,7 @@ impl Connection {
     async fn read(&mut self, state: State, first: u32, count: u32) -> Result<Response, Halt> {
         self.check_cluster()?;
         let (mounts, wait_max) = (self.mounts.clone(), self.client.wait_max);
-        let fits = |pin: &Arc<Pin>| {
-            !pin.is_revoked() && mounts.reader.pinned_state(pin).has_same_pages(&state)
-        };
+        let fits = |pin: &Arc<Pin>| mounts.reader.has_pages_of(pin, &state);
         let pin = match self.pin().filter(fits) {
             Some(pin) => pin,
             None => {
@@ -465,6 +470,25 @@ impl Connection {
         let pages = mounts.reader.read_range(&pin, first, count).await?;
         mounts.reader.check_in_service(wait_max).await?;
         Ok(Response::Pages(pages))
+    }
+
+    async fn share(
+        &mut self,
+        request: HashRequest,
+        files: Option<&SyncSender<SharedFile>>,
+    ) -> Result<AnyResponse, Halt> {
+        self.check_cluster()?;
+        let reader = &self.mounts.reader;
+        let pin = self
+            .pin()
+            .filter(|pin| reader.has_pages_of(pin, &request.state));
+        let first = request.first_page().and_then(PageNumber::new);
+        let (pin, first) = pin.zip(first).ok_or_else(snapshot_lost)?;
+        let (hashes, file) = reader.share_block(pin, first).await?;
+        if let Some((files, file)) = files.zip(file) {
+            files.try_send(file).map_err(super::unavailable)?;
+        }
+        Ok(AnyResponse::Hashes(hashes))
     }
 
     async fn reserve(
@@ -550,7 +574,7 @@ impl Connection {
         Some((key, outcome.decision().await))
     }
 
-    fn status(&self) -> Response {
+    fn status(&self, has_direct_reads: bool) -> Response {
         let status = self.mounts.peers.member.status();
         let leader = status.leader.map(|leader| leader.name().to_string());
         let writer = self.mounts.peers.member.writer_holder();
@@ -569,7 +593,10 @@ impl Connection {
             ("out_of_service", status.out_of_service),
         ];
         let line = |(name, value): (&str, Option<String>)| Some(format!("{name}: {}\n", value?));
-        let lines = String::from_iter(lines.into_iter().filter_map(line));
+        let mut lines = String::from_iter(lines.into_iter().filter_map(line));
+        if has_direct_reads {
+            lines.extend([hashes::STATUS_LINE, "\n"]);
+        }
         Response::Status(format!("{lines}{STATUS_LINE}\n"))
     }
 }

@@ -1,8 +1,10 @@
 //! Reads requests from a connection's stream, and writes responses to it.
 
 use bytes::{Buf, BytesMut};
+use sqlrep_disk::SharedFile;
 use sqlrep_pages_wire::{HEADER_BYTES, Message, WireError, body_length};
 use std::io;
+use std::sync::mpsc::SyncSender;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Minimum free space for a read. Most requests are much smaller.
@@ -18,12 +20,17 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub(super) struct Frames {
     stream: Box<dyn Stream>,
     received: BytesMut,
+    /// Takes the file that the stream sends with its next write, if the stream can send files.
+    pub(super) files: Option<SyncSender<SharedFile>>,
 }
 
 impl Frames {
     pub(super) fn new(stream: Box<dyn Stream>) -> Self {
-        let received = BytesMut::new();
-        Self { stream, received }
+        Self {
+            stream,
+            received: BytesMut::new(),
+            files: None,
+        }
     }
 
     /// Returns the next request, or `None` once the client is gone. This method is cancel safe.

@@ -9,6 +9,8 @@ use crate::machine::Member;
 use crate::requests::{InitialDataGate, handle_read_failure};
 use crate::storage::Storage;
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
+use sqlrep_disk::SharedFile;
+use sqlrep_pages_wire::hashes::BLOCK_PAGES;
 use sqlrep_pages_wire::{
     CHANGED_PAGES_MAX, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Pages, Pinned, State,
 };
@@ -115,6 +117,11 @@ impl PageReader {
 
     pub(super) fn pinned_state(&self, pin: &Pin) -> State {
         self.describe_state(pin.generation(), pin.end())
+    }
+
+    /// Returns whether the pages of `state` can be read from `pin`.
+    pub(super) fn has_pages_of(&self, pin: &Pin, state: &State) -> bool {
+        !pin.is_revoked() && self.pinned_state(pin).has_same_pages(state)
     }
 
     /// Returns the newest applied state, whose generation is only valid for comparing pages.
@@ -284,6 +291,20 @@ impl PageReader {
             cache.insert(&self.pinned_state(pin), first, &pages.images);
         }
         Ok(pages)
+    }
+
+    /// Returns the hashes of the block that begins with `first`, and the file that may have those
+    /// pages. It doesn't wait for a node that is out of service.
+    pub(super) async fn share_block(
+        &self,
+        pin: Arc<Pin>,
+        first: PageNumber,
+    ) -> Result<(Vec<u64>, Option<SharedFile>), Failure> {
+        let share = move || Ok((pin.hashes(first, BLOCK_PAGES as usize)?, pin.share_base()?));
+        let shared: Result<_, StoreError> = self.workers.run(share).await.map_err(unavailable)?;
+        self.check_in_service(Duration::ZERO).await?;
+        // The client then requests the page, and that request deals with a failing disk.
+        shared.map_err(unavailable)
     }
 
     fn follow_in_cache(&self, pin: &Arc<Pin>) -> Result<(), Failure> {

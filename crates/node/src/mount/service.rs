@@ -10,7 +10,9 @@ use crate::peer::Peers;
 use crate::{Mode, NodeError};
 use futures_util::future::BoxFuture;
 use sqlrep_core::DatabaseId;
+use sqlrep_disk::SharedFile;
 use sqlrep_pages_wire::Response;
+use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -114,7 +116,25 @@ impl PageService {
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) -> BoxFuture<'static, ()> {
-        self.serve_boxed(Box::new(stream))
+        self.serve_boxed(Box::new(stream), None)
+    }
+
+    /// Like [`serve`](Self::serve), and offers direct reads if `files` is given. The stream must
+    /// send each of those files with its next write.
+    #[doc(hidden)]
+    pub fn serve_with_files(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        files: Option<SyncSender<SharedFile>>,
+    ) -> BoxFuture<'static, ()> {
+        self.serve_boxed(Box::new(stream), files)
+    }
+
+    /// Returns whether the service's clients can only read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.0.options.read_only
     }
 
     /// Returns a new connection, unless the node needs its file descriptor. The client then
@@ -135,8 +155,14 @@ impl PageService {
         None
     }
 
-    fn serve_boxed(&self, stream: Box<dyn Stream>) -> BoxFuture<'static, ()> {
-        Box::pin(serve(self.0.clone(), Frames::new(stream)))
+    fn serve_boxed(
+        &self,
+        stream: Box<dyn Stream>,
+        files: Option<SyncSender<SharedFile>>,
+    ) -> BoxFuture<'static, ()> {
+        let mut frames = Frames::new(stream);
+        frames.files = files;
+        Box::pin(serve(self.0.clone(), frames))
     }
 }
 

@@ -4,7 +4,7 @@ use super::directory::{Directory, failure};
 use super::files::MountFiles;
 use super::follower::{Current, Follower};
 #[cfg(target_os = "linux")]
-use super::shared_memory::{SharedMemory, SharingStream};
+use super::shared_memory::SharedMemory;
 use super::usage::Usage;
 use super::watcher::{self, WatchedMarker};
 use super::{first_request, unreplicated};
@@ -72,8 +72,8 @@ impl Cache {
         Some(self.memory.clone()?)
     }
 
-    fn send_on(&self, stream: UnixStream) -> SharingStream {
-        SharingStream::new(stream, self.memory.clone())
+    fn serve(&self, service: &PageService, stream: UnixStream) -> Task {
+        super::sharing::serve(service, stream, self.memory.clone())
     }
 }
 
@@ -87,8 +87,8 @@ impl Cache {
         None
     }
 
-    fn send_on(&self, stream: UnixStream) -> UnixStream {
-        stream
+    fn serve(&self, service: &PageService, stream: UnixStream) -> Task {
+        service.serve(stream)
     }
 }
 
@@ -302,7 +302,7 @@ async fn serve(
     let found = async { current.wait_for(Option::is_some).await.ok()?.clone() };
     let found = timeout(LOOKUP_WAIT_MAX, found).await.ok().flatten();
     match found.unwrap_or_else(|| Err("the node is starting".to_owned())) {
-        Ok(service) => service.serve(cache.send_on(stream)).await,
+        Ok(service) => cache.serve(&service, stream).await,
         // The application retries whether or not it receives the reason.
         Err(reason) => drop(reject(stream, reason, creator).await),
     }

@@ -23,6 +23,8 @@ mod reads;
 #[cfg(target_os = "linux")]
 mod shared_memory;
 #[cfg(target_os = "linux")]
+mod sharing;
+#[cfg(target_os = "linux")]
 mod socket;
 mod unreplicated;
 mod usage;

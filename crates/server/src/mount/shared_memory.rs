@@ -1,24 +1,13 @@
-//! The memory of the shared page cache, and how its descriptor reaches the applications.
-//!
-//! The memory is an anonymous file, so it causes no disk writes and leaves no data behind. Its
-//! descriptor accompanies the first response on each connection. A client that doesn't expect the
-//! descriptor never sees it.
+//! The memory of the shared page cache. It is an anonymous file, so it causes no disk writes and
+//! leaves no data behind.
 
-use super::socket::Socket;
 use rustix::fs::{FallocateFlags, MemfdFlags, Mode, SealFlags};
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::{Resource, getrlimit};
 use sqlrep_node::CacheMemory;
 use std::fs::File;
-use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::FileExt;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::UnixStream;
 
 const HUGE_PAGE: usize = 2 << 20;
 
@@ -48,14 +37,9 @@ impl SharedMemory {
         })
     }
 
-    fn send_with(&self, socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
-        let stream = socket.descriptor()?;
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let descriptors = [self.read_only.as_fd()];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        let data = [IoSlice::new(bytes)];
-        Ok(sendmsg(stream, &data, &mut control, SendFlags::NOSIGNAL)?)
+    /// Returns the descriptor for clients.
+    pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
+        self.read_only.as_fd()
     }
 }
 
@@ -82,56 +66,6 @@ impl Drop for SharedMemory {
         if let Err(error) = self.clear() {
             tracing::warn!(%error, "failed to free the shared page cache");
         }
-    }
-}
-
-/// A connection whose first write also sends the descriptor of the memory.
-pub(super) struct SharingStream {
-    stream: Socket,
-    unsent: Option<Arc<SharedMemory>>,
-}
-
-impl SharingStream {
-    pub(super) const fn new(stream: UnixStream, unsent: Option<Arc<SharedMemory>>) -> Self {
-        let stream = Socket::Duplex(stream);
-        Self { stream, unsent }
-    }
-}
-
-impl AsyncRead for SharingStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for SharingStream {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let Self { stream, unsent } = self.get_mut();
-        // The socket's buffer is still empty, so this write needn't wait.
-        if let Some(memory) = unsent.take() {
-            match memory.send_with(stream, bytes) {
-                Ok(sent) => return Poll::Ready(Ok(sent)),
-                // The client works without the cache, and a broken connection fails again below.
-                Err(error) => tracing::debug!(%error, "failed to send the shared cache"),
-            }
-        }
-        Pin::new(stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 

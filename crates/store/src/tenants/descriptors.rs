@@ -105,6 +105,14 @@ impl File for CachedFile {
     fn size(&self) -> Result<u64, DiskError> {
         self.descriptor()?.size()
     }
+
+    fn share(&self) -> Result<Option<sqlrep_disk::SharedFile>, DiskError> {
+        match self.descriptor() {
+            // The tenant's first checkpoint creates the file.
+            Err(DiskError::NotFound { .. }) => Ok(None),
+            file => file?.share(),
+        }
+    }
 }
 
 #[cfg(test)]

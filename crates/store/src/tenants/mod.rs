@@ -173,7 +173,9 @@ impl Tenants {
         for file in file_names(&**disk)? {
             if let Some(name) = FileName::parse(&file).filter(|name| !names.contains(name)) {
                 newest = newest.max(name.generation);
-                disk.remove(&format!("{DIRECTORY}/{file}"))?;
+                let path = format!("{DIRECTORY}/{file}");
+                sqlrep_disk::free_space_of(&**disk, &path)?;
+                disk.remove(&path)?;
             }
         }
         let files = FileSpace::new(disk.clone(), root, newest.saturating_add(1));

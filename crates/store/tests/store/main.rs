@@ -8,5 +8,6 @@ mod large;
 mod model;
 mod open_version;
 mod pins;
+mod sharing;
 mod slices;
 mod tenants;

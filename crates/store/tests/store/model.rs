@@ -263,6 +263,19 @@ pub(crate) fn check_pin(pin: &Pin, pages: &Pages) {
             Err(error) => panic!("page {number}: {error}"),
         }
     }
+    check_hashes(pin, pages);
+}
+
+/// Checks the hashes of all pages and of a range in the middle, unless the pin was revoked.
+pub(crate) fn check_hashes(pin: &Pin, pages: &Pages) {
+    let hash = |(number, byte): (&u32, &u8)| page_hash(page(*number), &[*byte; SIZE as usize]);
+    for (first, count) in [(1, usize::MAX), (3, 9)] {
+        let expected = pages.images.range(first..).take(count).map(hash);
+        match pin.hashes(page(first), count) {
+            Ok(hashes) => assert_eq!(hashes, Vec::from_iter(expected)),
+            Err(error) => assert!(pin.is_revoked(), "{error}"),
+        }
+    }
 }
 
 /// Runs a checkpoint to completion. Returns `None` if there was nothing to checkpoint.

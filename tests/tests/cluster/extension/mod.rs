@@ -7,6 +7,7 @@ mod chains;
 mod change_counter;
 mod compatibility;
 mod copies;
+mod direct_reads;
 mod directory;
 mod failures;
 mod fuse;

@@ -1,6 +1,6 @@
 //! What the tests of all topics share: clusters of real processes, clients and faults.
 
-mod aging;
+pub(crate) mod aging;
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod command;

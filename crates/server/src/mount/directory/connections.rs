@@ -113,7 +113,8 @@ impl Directory {
             service,
         ) {
             #[cfg(target_os = "linux")]
-            let stream = crate::mount::socket::Socket::Duplex(stream);
+            crate::mount::sharing::serve(&service, stream, None).await;
+            #[cfg(not(target_os = "linux"))]
             service.serve(stream).await;
         }
     }

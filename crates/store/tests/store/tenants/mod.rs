@@ -109,7 +109,7 @@ fn a_failure_of_any_call_loses_no_durable_data() {
 }
 
 /// Writes the same two pages to each of `ids`, one entry each.
-fn write(root: &Arc<Store>, ids: impl IntoIterator<Item = u64>) {
+pub(crate) fn write(root: &Arc<Store>, ids: impl IntoIterator<Item = u64>) {
     for id in ids {
         let tenant = root.database(DatabaseId(id)).unwrap();
         let pages = [1, 2].map(|number| (page(number), vec![7; SIZE as usize].into()));

@@ -35,6 +35,7 @@ fn assert_pin(pin: &Pin, expected: &Pages) -> Result<(), StoreError> {
         pin.read(page(*number), 0, &mut found)?;
         assert!(found == image(*byte), "page {number}");
     }
+    crate::model::check_hashes(pin, expected);
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use crate::simulated::mode::test_in_mode;
 use crate::simulated::sessions::{leader, metric};
 use crate::simulated::world::{LIMIT, World, simulated, write};
 use sqlrep_page_client::hello;
+use sqlrep_pages_wire::hashes::page_hash;
 use sqlrep_pages_wire::{FailureKind, Hello, Level, Request, Response};
 use tokio::time::sleep;
 
@@ -23,6 +24,11 @@ fn transaction_keeps_its_snapshot_and_the_next_one_gets_the_changed_pages() {
         let old = client.read(first.state, 1).await.unwrap();
         write(&nodes[leader], INCREMENT.to_owned()).await;
         assert_eq!(client.read(first.state, 1).await.unwrap(), old);
+        let hashes = client.hashes(first.state).await.unwrap();
+        assert_eq!(hashes.len(), first.state.pages as usize);
+        for (number, image) in old.iter() {
+            assert_eq!(hashes[number as usize - 1], page_hash(number, image));
+        }
 
         let second = client.begin(Level::Linearizable).await.unwrap();
         assert_eq!(counter(&client), 11);
@@ -31,6 +37,8 @@ fn transaction_keeps_its_snapshot_and_the_next_one_gets_the_changed_pages() {
             (Some(vec![1, 2]), vec![1, 2])
         );
         let outdated = client.read(first.state, 1).await;
+        assert_fails(outdated, FailureKind::SnapshotLost, "snapshot");
+        let outdated = client.hashes(first.state).await;
         assert_fails(outdated, FailureKind::SnapshotLost, "snapshot");
 
         // `begin` compares the client's copy with the checksum.
@@ -152,6 +160,10 @@ fn quarantined_node_serves_nothing_until_it_is_repaired() {
         else {
             panic!("expected a pin");
         };
+        // Unlike the board, a connection without a slot keeps its pin during the quarantine.
+        let mut open = connect(&nodes[2]).await;
+        open.call(&Request::Begin { level, since }).await.unwrap();
+        open.hashes(pinned.state).await.unwrap();
         world.network.isolate(nodes[2].id());
         assert_fails(
             client.read(pinned.state, 1).await,
@@ -160,6 +172,8 @@ fn quarantined_node_serves_nothing_until_it_is_repaired() {
         );
         let intact = client.read(pinned.state, pinned.state.pages).await;
         assert_fails(intact, FailureKind::Unavailable, "repaired");
+        let hashes = open.hashes(pinned.state).await;
+        assert_fails(hashes, FailureKind::Unavailable, "repaired");
         assert_fails(
             client.begin(Level::Local).await,
             FailureKind::Unavailable,
