@@ -123,6 +123,10 @@ impl File for SyncFloorFile {
         self.file.preallocate(len)
     }
 
+    fn reserve(&self, len: u64) -> Result<(), DiskError> {
+        self.file.reserve(len)
+    }
+
     fn sync(&self) -> Result<(), DiskError> {
         self.floor.hold(|| self.file.sync())
     }

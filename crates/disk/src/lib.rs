@@ -234,6 +234,14 @@ pub trait File: Send + Sync {
     /// Fails for the same reasons as [`write_at`](Self::write_at).
     fn preallocate(&self, len: u64) -> Result<(), DiskError>;
 
+    /// Like [`preallocate`](Self::preallocate), but the file system may only reserve the space,
+    /// which still reads as zeros. The first sync of each part is then as slow as for a growing
+    /// file.
+    #[doc(hidden)]
+    fn reserve(&self, len: u64) -> Result<(), DiskError> {
+        self.preallocate(len)
+    }
+
     /// Makes all data written so far, and the file's length, durable.
     ///
     /// # Errors

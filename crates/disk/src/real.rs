@@ -296,6 +296,20 @@ impl File for RealFile {
         Ok(())
     }
 
+    #[cfg(target_os = "linux")]
+    fn reserve(&self, len: u64) -> Result<(), DiskError> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        use rustix::io::{Errno, retry_on_intr};
+
+        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, len)) {
+            // The length is 0, or the file system or a sandbox lacks the call.
+            Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM) => {
+                self.preallocate(len)
+            }
+            result => result.map_err(|error| self.failed(Operation::Write)(error.into())),
+        }
+    }
+
     fn sync(&self) -> Result<(), DiskError> {
         // fdatasync is sufficient: it makes a changed length durable, and timestamps are not
         // needed.

@@ -77,14 +77,16 @@ impl Allocator {
                 path: segment::path(number),
             });
         }
-        let file = if let Some(ready) = existing {
+        let segment = if let Some(ready) = existing {
             segment::fill(&*ready.file, from, bytes)?;
-            ready.file
+            SegmentFile { bytes, ..ready }
         } else {
-            segment::create(&*self.disk, self.identity, number, bytes)?
+            let space = self.shared.buffer().next_space;
+            let file = segment::create(&*self.disk, self.identity, number, bytes, space)?;
+            SegmentFile { file, bytes, space }
         };
         let mut buffer = self.shared.buffer();
-        buffer.files.insert(number, SegmentFile { file, bytes });
+        buffer.files.insert(number, segment);
         buffer.full = None;
         drop(buffer);
         self.shared.wake_writer();

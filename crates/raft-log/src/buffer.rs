@@ -17,6 +17,7 @@ use crate::frame::{BEGIN_BYTES, MARK_BYTES, Record, SEAL_BYTES, entry_bytes};
 use crate::index::{Index, Location};
 use crate::recover::{End, Recovered, SegmentFile};
 use crate::segment::HEADER_BYTES;
+use crate::zeroing::{Space, is_bulk};
 use crate::{LogError, Options, Stats};
 use sqlrep_core::{Done, Entry, EntryId, LogIndex, LogState, StorageError, Vote};
 use sqlrep_disk::DiskError;
@@ -84,6 +85,8 @@ pub(crate) struct LogBuffer {
     pub(crate) writing: bool,
     pub(crate) reads: VecDeque<Read>,
     pub(crate) files: BTreeMap<u64, SegmentFile>,
+    /// How to prepare a new segment, judging by the last append.
+    pub(crate) next_space: Space,
     /// The newest segment that contains a durable batch. Only older segments may be deleted.
     pub(crate) synced_segment: u64,
     /// The disk-full error that prevents allocating the next segment.
@@ -119,6 +122,7 @@ impl LogBuffer {
             pending_durable: VecDeque::new(),
             pending_discards: 0,
             mark_unwritten: false,
+            next_space: Space::Filled,
             segment: end.segment,
             offset: end.offset,
             segment_bytes: files.get(&end.segment).map_or(0, |ready| ready.bytes),
@@ -282,6 +286,12 @@ impl LogBuffer {
             self.offset <= self.segment_bytes,
             "space must be allocated before an operation is queued"
         );
+        if matches!(kind, OpKind::Entries(_)) {
+            self.next_space = match is_bulk(bytes, self.options.segment_bytes) {
+                true => Space::Reserved,
+                false => Space::Filled,
+            };
+        }
         self.queue.push_back(Op {
             kind,
             segment,

@@ -49,6 +49,7 @@ mod segment;
 mod stats;
 mod vote;
 mod writer;
+mod zeroing;
 
 pub use deprecated::*;
 pub use error::LogError;

@@ -6,6 +6,7 @@ use crate::buffer::{Found, LogBuffer, OnFailure, Read, Rejected};
 use crate::reader::{self, Reader};
 use crate::recover::recover;
 use crate::writer::Writer;
+use crate::zeroing::ZerosAhead;
 use crate::{LogError, LogIdentity, Options, Stats};
 use sqlrep_core::{Done, Entry, EntryId, LogIndex, LogState, LogStore, StorageError, Vote};
 use sqlrep_disk::Disk;
@@ -144,6 +145,7 @@ impl RaftLog {
             identity,
             votes,
             end,
+            zeros: ZerosAhead::default(),
             batch_bytes_max: options.batch_bytes_max,
         };
         let files = Allocator {

@@ -19,6 +19,7 @@ use crate::index::{Index, Location};
 use crate::options::SEGMENT_BYTES_MAX;
 use crate::segment::{self, DIRECTORY, HEADER_BYTES, Name};
 use crate::vote::VoteFile;
+use crate::zeroing::Space;
 use crate::{LogError, LogIdentity, Options};
 use sqlrep_core::{Entry, EntryId, Term, Vote};
 use sqlrep_disk::{Disk, File, OpenMode};
@@ -30,6 +31,7 @@ use std::sync::Arc;
 pub(crate) struct SegmentFile {
     pub(crate) file: Arc<dyn File>,
     pub(crate) bytes: u64,
+    pub(crate) space: Space,
 }
 
 /// The position at which the next frame is written.
@@ -201,7 +203,8 @@ fn create_empty(
     disk.create_dir(DIRECTORY)?;
     let votes = VoteFile::create(disk, identity)?;
     let bytes = options.segment_bytes;
-    let file = segment::create(disk, identity, 1, bytes)?;
+    let space = Space::Filled;
+    let file = segment::create(disk, identity, 1, bytes, space)?;
     disk.sync_dir("")?;
     let mut index = Index::default();
     index.add_segment(1);
@@ -214,7 +217,7 @@ fn create_empty(
     Ok(Recovered {
         index,
         newest: Vec::new(),
-        files: BTreeMap::from([(1, SegmentFile { file, bytes })]),
+        files: BTreeMap::from([(1, SegmentFile { file, bytes, space })]),
         end,
         votes,
         vote: None,
@@ -236,7 +239,12 @@ fn load(disk: &dyn Disk, number: u64) -> Result<(SegmentFile, Vec<u8>), LogError
     };
     let mut bytes = vec![0; length];
     file.read_exact_at(0, &mut bytes)?;
-    Ok((SegmentFile { file, bytes: size }, bytes))
+    let segment = SegmentFile {
+        file,
+        bytes: size,
+        space: Space::Reserved,
+    };
+    Ok((segment, bytes))
 }
 
 /// Returns the length of `bytes` without trailing zeros.

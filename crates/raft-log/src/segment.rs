@@ -1,7 +1,7 @@
 //! Segment files: naming, header format and creation.
 //!
 //! Segments are named `log/NNNNNNNNNNNNNNNN.seg`, with consecutive hexadecimal numbers starting
-//! at 1. A file gets that name only after it has been zero-filled, given its header and synced
+//! at 1. A file gets that name only after it has its full size and its header, and has been synced
 //! (fsync rules 2 and 3).
 //!
 //! | offset | size | field, little-endian |
@@ -17,6 +17,7 @@
 //! | 508 | 4 | crc32 of all preceding bytes |
 //! | 512 | | frames, then zeros |
 
+use crate::zeroing::Space;
 use crate::{LogError, LogIdentity};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::Arc;
@@ -127,10 +128,15 @@ pub(crate) fn create(
     identity: LogIdentity,
     number: u64,
     bytes: u64,
+    space: Space,
 ) -> Result<Arc<dyn File>, DiskError> {
     let unfinished = unfinished_path(number);
     let file = disk.open(&unfinished, OpenMode::Create)?;
-    let made = fill(&*file, 0, bytes).and_then(|()| {
+    let allocated = match space {
+        Space::Filled => fill(&*file, 0, bytes),
+        Space::Reserved => file.reserve(bytes),
+    };
+    let made = allocated.and_then(|()| {
         file.write_at(0, &header(identity, number, bytes))?;
         file.sync()
     });

@@ -15,6 +15,7 @@ use crate::log::Shared;
 use crate::recover::{End, SegmentFile};
 use crate::segment::HEADER_BYTES;
 use crate::vote::VoteFile;
+use crate::zeroing::{Space, ZerosAhead};
 use crate::{LogError, LogIdentity};
 use sqlrep_core::{StorageError, Vote};
 use sqlrep_env::{Clock, Turn, Worker};
@@ -27,6 +28,7 @@ pub(crate) struct Writer {
     pub(crate) identity: LogIdentity,
     pub(crate) votes: VoteFile,
     pub(crate) end: End,
+    pub(crate) zeros: ZerosAhead,
     pub(crate) batch_bytes_max: usize,
 }
 
@@ -179,13 +181,20 @@ impl Writer {
             .map_err(|error| (error, Vec::new()))?;
         self.end.segment += 1;
         self.end.offset = HEADER_BYTES;
+        self.zeros = ZerosAhead::default();
         Ok(())
     }
 
     /// Writes and syncs one batch.
     fn write(&mut self, ready: &SegmentFile, batch: Batch) -> Result<(), LogError> {
         let end = batch.end();
-        let (bytes, chain) = batch.finish();
+        let (mut bytes, chain) = batch.finish();
+        let frame_bytes = bytes.len() as u64;
+        if ready.space == Space::Reserved {
+            let zeros = self.zeros.after(self.end.offset..end, ready.bytes);
+            let zeros = usize::try_from(zeros).expect("at most 1 MiB of zeros is written");
+            bytes.resize(bytes.len() + zeros, 0);
+        }
         ready.file.write_at(self.end.offset, &bytes)?;
         let began = self.clock.now();
         ready.file.sync()?;
@@ -196,7 +205,7 @@ impl Writer {
             batch: self.end.batch + 1,
             chain,
         };
-        self.record_stats(bytes.len() as u64, took);
+        self.record_stats(frame_bytes, took);
         Ok(())
     }
 

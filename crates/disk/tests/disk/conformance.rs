@@ -131,6 +131,10 @@ fn preallocation_writes_up_to_a_length(disk: &dyn Disk) {
     assert_eq!(file.size().unwrap(), len);
     file.preallocate(100).unwrap();
     assert_eq!(file.size().unwrap(), len, "preallocation must not truncate");
+    for reserved in [len + 5000, 100, 0] {
+        file.reserve(reserved).unwrap();
+        assert_eq!(file.size().unwrap(), len + 5000);
+    }
     let all = bytes(&*file);
     assert!(all.starts_with(b"head") && all[4..].iter().all(|byte| *byte == 0));
 }

@@ -135,6 +135,11 @@ impl File for LockedFile {
             .guard(Operation::Write, &self.path, || self.file.preallocate(len))
     }
 
+    fn reserve(&self, len: u64) -> Result<(), DiskError> {
+        self.fence
+            .guard(Operation::Write, &self.path, || self.file.reserve(len))
+    }
+
     fn sync(&self) -> Result<(), DiskError> {
         self.file.sync()
     }

@@ -478,5 +478,9 @@ pub(crate) fn script() -> Vec<Step> {
         },
         Run,
     ]);
+    // The large entries have left a reserved segment, in which small batches write zeros ahead.
+    for _ in 0..9 {
+        steps.extend([Append { count: 1, bytes: 8 }, Run]);
+    }
     steps
 }

@@ -450,3 +450,35 @@ fn the_cache_of_recent_entries_is_bounded_by_bytes() {
     assert!((10..=20).contains(&kept), "{kept} entries of 500 bytes");
     assert_eq!((from_files(99), from_files(100 - kept as u64 - 1)), (0, 1));
 }
+
+/// A simulated disk has no cheaper way to reserve space, but that way takes only one sync.
+#[test]
+fn a_bulk_write_only_reserves_its_segments_and_later_small_writes_fill_them() {
+    const MIB: u64 = 1 << 20;
+    let disk = SimulatedDisk::new(1);
+    let options = Options {
+        segment_bytes: 8 * MIB,
+        ..Options::default()
+    };
+    let log = open_with(&disk, options).unwrap();
+    log.save_vote(vote(2)).unwrap();
+    let syncs = disk.syncs();
+    for index in 0..8 {
+        log.append(entries(2, index..index + 1, 2 << 20)).unwrap();
+    }
+    assert_eq!(segments(&disk).len(), 4);
+    // Each append, each seal and each new segment takes one.
+    assert_eq!(disk.syncs() - syncs, 8 + 2 + 2);
+
+    let written = disk.written_bytes();
+    for index in 8..100 {
+        log.append(entries(2, index..index + 1, 100)).unwrap();
+    }
+    assert_eq!((disk.written_bytes() - written) / MIB, 1);
+    log.kill(&disk);
+    let recovered = open_with(&disk.crash(Loss::Everything), options).unwrap();
+    assert_eq!(
+        indexes(&recovered.entries().unwrap()),
+        Vec::from_iter(0..100)
+    );
+}
