@@ -9,6 +9,7 @@ use super::{failed, replica_error};
 use crate::peer::{self, LoadStep, PeerRequest, PeerResponse, Peers, StepResult};
 use crate::settings::SharedSettings;
 use bytes::Bytes;
+use futures_util::stream::{FuturesOrdered, StreamExt};
 use sqlrep_core::{EntryId, NodeId, PeerError, Retry, WriteError};
 use sqlrep_env::{Actor, Env};
 use sqlrep_replica::{DatabaseChunks, ReplicaError};
@@ -21,6 +22,9 @@ use tokio::time::Instant;
 /// Size of a part in bytes: large enough to amortize its sync, and small enough to barely delay
 /// concurrent writes.
 const PART_BYTES: usize = 2 << 20;
+
+/// Number of parts that the leader replicates at once. A third would only delay concurrent writes.
+const PARTS_IN_FLIGHT: usize = 2;
 
 /// Timeout for the retries of one step of a load, and for restarts of the whole load.
 const REPLICATE_MAX: Duration = Duration::from_secs(600);
@@ -247,12 +251,46 @@ impl Replicator {
         }
     }
 
+    /// Makes one attempt at a part if this node is the leader, because only its own calls keep
+    /// their order. Returns the part unless it is staged.
+    async fn try_locally(&self, step: LoadStep) -> Option<LoadStep> {
+        let own = self.peers.node;
+        let leader = self.peers.member.leader(Duration::ZERO).await;
+        let is_staged =
+            leader.is_ok_and(|it| it == own) && self.load_at(own, step.clone()).await.is_ok();
+        (!is_staged).then_some(step)
+    }
+
+    /// Waits until at most `count_max` parts are in flight. Those that have failed are sent again
+    /// one by one, because the log ignores a part that comes early. Returns false if the load has
+    /// to start over.
+    async fn confirm(
+        &self,
+        window: &mut FuturesOrdered<impl Future<Output = Option<LoadStep>>>,
+        count_max: usize,
+    ) -> Result<bool, FileError> {
+        let mut unstaged = Vec::new();
+        // After a failure, the later attempts must end too, or they would keep what they hold.
+        while (window.len() > count_max || !unstaged.is_empty())
+            && let Some(part) = window.next().await
+        {
+            unstaged.extend(part);
+        }
+        for part in &unstaged {
+            if self.step(part).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     async fn attempt(
         &self,
         reader: &Actor<DatabaseChunks>,
         base: Option<u64>,
     ) -> Result<Option<EntryId>, FileError> {
         let load = self.env.entropy.next();
+        let mut window = FuturesOrdered::new();
         let mut sending = Sending {
             replicator: self,
             staged: None,
@@ -262,26 +300,31 @@ impl Replicator {
             Ok(())
         })
         .await?;
-        let mut parts = 0;
         // The first part waits on the leader for its turn, so it has only the header.
-        let mut part = on(reader, |from| Part::next(from, 1)).await?;
-        while !part.chunks.is_empty() {
+        let mut next = on(reader, |from| Part::next(from, 1)).await?;
+        let mut parts = 0;
+        while !next.chunks.is_empty() {
             parts += 1;
-            self.set_progress(part.pages, part.before);
+            self.set_progress(next.pages, next.before);
             let step = LoadStep::Part {
                 load,
                 part: parts,
-                chunks: part.chunks,
+                chunks: next.chunks,
                 base,
             };
-            // Read the next part while this part is being replicated.
-            let next = on(reader, |from| Part::next(from, PART_BYTES));
-            let (stepped, next) = tokio::join!(self.step(&step), next);
-            if stepped?.is_none() {
+            window.push_back(self.try_locally(step));
+            let count_max = if parts == 1 { 0 } else { PARTS_IN_FLIGHT - 1 };
+            // Read the next part while the earlier ones are being replicated.
+            let read = on(reader, |from| Part::next(from, PART_BYTES));
+            let (is_staged, read) = tokio::join!(self.confirm(&mut window, count_max), read);
+            if !is_staged? {
                 return Ok(None);
             }
             sending.staged = Some(load);
-            part = next?;
+            next = read?;
+        }
+        if !self.confirm(&mut window, 0).await? {
+            return Ok(None);
         }
         sending.staged = None;
         let Some(Done(at)) = self.step(&LoadStep::End { load, parts }).await? else {

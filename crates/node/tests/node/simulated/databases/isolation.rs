@@ -105,6 +105,31 @@ fn a_cancelled_load_does_not_delay_the_next() {
     });
 }
 
+/// The leader has two parts of its own load in flight when it loses its followers.
+fn a_leaders_load_continues_under_its_successor() {
+    simulated(async || {
+        let mut world = World::new(6);
+        let nodes = start(&mut world, &["large"]).await;
+        fill(&nodes[0], "large", 120).await;
+        let former = leader(&nodes);
+        let node = &nodes[former];
+        let interrupt = async {
+            while metric(node, "load_replicated_pages") < 1000.0 {
+                sleep(Duration::from_millis(1)).await;
+            }
+            world.network.isolate(node.id());
+            sleep(Duration::from_secs(3)).await;
+            assert_ne!(metric(node, "load_pages"), 0.0);
+            world.network.heal();
+        };
+        let catalog = catalog(node);
+        let (forked, ()) = tokio::join!(catalog.fork("large", "copy"), interrupt);
+        forked.unwrap();
+        assert_ne!(leader(&nodes), former);
+        assert_eq!(sum(&nodes, "copy").await, sum(&nodes, "large").await);
+    });
+}
+
 fn no_write_is_lost_when_writers_are_closed_to_save_memory() {
     simulated(async || {
         let mut world = World::new(5);
@@ -133,6 +158,7 @@ fn no_write_is_lost_when_writers_are_closed_to_save_memory() {
 
 test_in_both_modes!(
     a_cancelled_load_does_not_delay_the_next,
+    a_leaders_load_continues_under_its_successor,
     no_write_is_lost_when_writers_are_closed_to_save_memory,
     forks_and_loads_wait_for_checkpoints,
     sessions_of_one_database_leave_room_for_another,
