@@ -12,11 +12,23 @@
 use crate::spill::{Spill, SpillOffset};
 use crate::{Image, PageCount, PageNumber, StoreError, Version};
 
-/// The location of a page image: in memory or in the spill file.
+/// The location of a page image.
 #[derive(Debug)]
 pub(crate) enum Location {
     Memory(Image),
     Spilled(SpillOffset),
+    /// A page of zeros needs no image. With `secure_delete`, every freed page is one.
+    Zeros,
+}
+
+impl Location {
+    pub(crate) fn of(image: Image) -> Self {
+        let (blocks, rest) = image.as_chunks::<64>();
+        match rest.is_empty() && blocks.iter().all(|block| *block == [0; 64]) {
+            true => Self::Zeros,
+            false => Self::Memory(image),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -35,13 +47,14 @@ impl Link {
         match &self.location {
             Location::Memory(image) => Ok(image.clone()),
             Location::Spilled(at) => spill.read(*at, page, self.hash),
+            Location::Zeros => Ok(spill.zeros()),
         }
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
         match &self.location {
             Location::Memory(image) => image.len() as u64,
-            Location::Spilled(_) => 0,
+            Location::Spilled(_) | Location::Zeros => 0,
         }
     }
 }
@@ -84,6 +97,10 @@ impl Chain {
 
     pub(crate) fn into_links(self) -> Vec<Link> {
         self.0
+    }
+
+    pub(crate) fn links(&self) -> impl Iterator<Item = &Link> {
+        self.0.iter()
     }
 
     pub(crate) fn links_mut(&mut self) -> impl Iterator<Item = &mut Link> {

@@ -25,6 +25,7 @@ use crate::memory::Memory;
 use crate::pin_registry::Pins;
 use crate::position::Record;
 use crate::slots::Slots;
+use crate::spilling::SpillCursors;
 use crate::table::TableFile;
 use crate::tenants::{TenantFiles, TenantObserver};
 use crate::{
@@ -59,6 +60,7 @@ pub(crate) struct Generation {
     /// Hash of each page of the base file, indexed by page number minus one.
     pub(crate) sums: RwLock<Vec<u64>>,
     pub(crate) shards: Vec<RwLock<BTreeMap<PageNumber, Chain>>>,
+    pub(crate) spill_cursors: Lock<SpillCursors>,
     state: Lock<State>,
     pub(crate) pins: Pins,
 }
@@ -183,6 +185,7 @@ impl Generation {
             memory: memory.clone(),
             sums: RwLock::new(sums),
             shards: (0..shards).map(|_| RwLock::default()).collect(),
+            spill_cursors: Lock::default(),
             state: Lock::new(state),
             pins: Pins::default(),
         })
@@ -462,7 +465,7 @@ impl Generation {
             version: publication.version,
             shield: false,
             hash,
-            location: Location::Memory(image),
+            location: Location::of(image),
         };
         if self.insert(page, link, &publication.keep) {
             publication.pages.push(page);
@@ -502,7 +505,10 @@ impl Generation {
         }
         let removed = chain.prune(page, keep);
         drop(shard);
-        self.memory.dirty_bytes.fetch_add(added, Ordering::Relaxed);
+        let page_bytes = self.page_size.bytes().into();
+        self.memory
+            .dirty_bytes
+            .fetch_add(page_bytes, Ordering::Relaxed);
         self.drop_links(removed);
         true
     }

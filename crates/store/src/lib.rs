@@ -63,6 +63,7 @@ mod retired;
 mod scratch;
 mod slots;
 mod spill;
+mod spilling;
 mod store;
 mod table;
 mod tenants;

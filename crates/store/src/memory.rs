@@ -59,6 +59,10 @@ impl Memory {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn release(&self, bytes: u64) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
     /// Returns whether memory is full and nothing more can be spilled.
     pub(crate) fn is_full(&self) -> bool {
         // A checkpoint may have freed memory since the flag was set.
@@ -106,9 +110,7 @@ impl Generation {
     /// Releases the memory and spill space of removed images.
     pub(crate) fn drop_links(&self, removed: impl IntoIterator<Item = Link>) {
         for link in removed {
-            self.memory
-                .bytes
-                .fetch_sub(link.memory_bytes(), Ordering::Relaxed);
+            self.memory.release(link.memory_bytes());
             if let Location::Spilled(at) = link.location {
                 self.memory.spill.release(at);
             }
@@ -162,32 +164,6 @@ impl Generation {
                 });
             self.drop_links(removed);
         }
-    }
-
-    /// Moves images from memory to the spill file, shard by shard, until memory use is at most
-    /// `target_bytes`. Returns whether the target was reached.
-    fn spill_down_to(&self, target_bytes: u64) -> Result<bool, StoreError> {
-        for shard in &self.shards {
-            let mut shard = shard.write().unwrap_or_else(PoisonError::into_inner);
-            for (_, chain) in shard.iter_mut() {
-                for link in chain.links_mut() {
-                    if self.memory.bytes.load(Ordering::Relaxed) <= target_bytes {
-                        return Ok(true);
-                    }
-                    let Location::Memory(image) = &link.location else {
-                        continue;
-                    };
-                    let Some(at) = self.memory.spill.keep(image)? else {
-                        return Ok(false);
-                    };
-                    self.memory
-                        .bytes
-                        .fetch_sub(image.len() as u64, Ordering::Relaxed);
-                    link.location = Location::Spilled(at);
-                }
-            }
-        }
-        Ok(self.memory.bytes.load(Ordering::Relaxed) <= target_bytes)
     }
 }
 

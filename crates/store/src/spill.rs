@@ -80,6 +80,49 @@ impl Spill {
         Ok(Some(SpillOffset(offset)))
     }
 
+    /// Like [`keep`](Self::keep), with one write for all images that are appended. Returns the
+    /// offsets of those that fit, which may be none.
+    pub(crate) fn keep_all<'a>(
+        &self,
+        mut images: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Vec<SpillOffset>, StoreError> {
+        let mut offsets = Vec::new();
+        while !self.state().free.is_empty() {
+            match images
+                .next()
+                .map(|image| self.keep(image))
+                .transpose()?
+                .flatten()
+            {
+                Some(at) => offsets.push(at),
+                None => return Ok(offsets),
+            }
+        }
+        let mut state = self.state();
+        let page_bytes = self.page_size.bytes() as usize;
+        let room = usize::try_from(self.bytes_max - state.end).unwrap_or(usize::MAX);
+        let bytes = Vec::from_iter(images.take(room / page_bytes)).concat();
+        if bytes.is_empty() {
+            return Ok(offsets);
+        }
+        match self.file.write_at(state.end, &bytes) {
+            Ok(()) => {}
+            Err(DiskError::Full { .. }) => return Ok(offsets),
+            Err(error) => return Err(error.into()),
+        }
+        let end = state.end + bytes.len() as u64;
+        offsets.extend((state.end..end).step_by(page_bytes).map(SpillOffset));
+        state.end = end;
+        self.used_bytes
+            .fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        Ok(offsets)
+    }
+
+    /// Returns a page of zeros.
+    pub(crate) fn zeros(&self) -> Image {
+        vec![0; self.page_size.bytes() as usize].into()
+    }
+
     /// Reads an image and verifies it against `hash`.
     pub(crate) fn read(
         &self,

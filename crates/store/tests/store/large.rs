@@ -79,7 +79,7 @@ fn failed_large_transaction_is_rolled_back() {
         finish(store, 1);
     }
     let before = (store.newest(), bytes_of(&store, 300));
-    let faults = [1, 30, 70].map(|nth| Fault::io(nth).only(Operation::Write).under("tmp"));
+    let faults = [1, 4, 8].map(|nth| Fault::io(nth).only(Operation::Write).under("tmp"));
     for fault in faults {
         let injected = disk.injected();
         disk.inject(fault);

@@ -10,4 +10,5 @@ mod open_version;
 mod pins;
 mod sharing;
 mod slices;
+mod spilling;
 mod tenants;
