@@ -103,3 +103,23 @@ fn the_undo_command_connects_like_the_rewind() {
         assert_eq!(run.code, Some(0), "{undo}{run:?}");
     }
 }
+
+#[test]
+fn a_load_promises_no_backup_if_it_can_not_read_the_status() {
+    let directory = tempfile::tempdir().unwrap();
+    let [users, file] = ["users.json", "a.db"].map(|name| directory.path().join(name));
+    let anyone = r#"[{"username": "*", "perms": ["ready", "query", "load"]}]"#;
+    std::fs::write(&users, anyone).unwrap();
+    let mut cluster = Cluster::with_flags(1, &[&format!("--auth={}", users.display())]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    let plain = rusqlite::Connection::open(&file).unwrap();
+    plain.execute_batch("CREATE TABLE t (x)").unwrap();
+    let loaded = sqlrep(&["load", "--addr", &node.http, file.to_str().unwrap()], "");
+    assert!(
+        loaded
+            .err
+            .contains("note: if the cluster has a continuous backup"),
+        "{loaded:?}"
+    );
+}

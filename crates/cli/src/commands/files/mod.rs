@@ -81,15 +81,15 @@ fn report_replacement(client: &Client, node: &DatabaseAddress, began: Timestamp)
         "note: replaced the database {name:?} of the cluster at {target}\n"
     ));
     // A user who may load a database needn't be allowed to read the status.
-    let status = client.quick().json("/status");
-    if !status.is_ok_and(|status| status["sqlrep"]["backup"].is_null()) {
-        let flags = [node.flags(), vec![format!("--to={began:.3}")]]
-            .concat()
-            .join(" ");
-        terminal::note(&format!(
-            "note: to return to the continuous backup from before the load: sqlrep rewind {flags}\n"
-        ));
-    }
+    let purpose = match client.quick().json("/status") {
+        Ok(status) if status["sqlrep"]["backup"].is_null() => return,
+        Ok(_) => "to return to the continuous backup from before the load",
+        Err(_) => "if the cluster has a continuous backup, this returns to before the load",
+    };
+    let flags = [node.flags(), vec![format!("--to={began:.3}")]]
+        .concat()
+        .join(" ");
+    terminal::note(&format!("note: {purpose}: sqlrep rewind {flags}\n"));
 }
 
 fn exit_code(done: Result<(), FileError>) -> Exit {
