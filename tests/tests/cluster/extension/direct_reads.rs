@@ -4,10 +4,11 @@
 mod history;
 
 use super::application::Application::{self, Bundled};
-use super::application::Connection;
+use super::application::{Connection, Library};
 use super::mounted::Mounted;
 use super::{directory, named};
 use crate::harness::cluster::Cluster;
+use crate::harness::command::run;
 use crate::harness::process::NodeProcess;
 use crate::harness::waiting::until;
 use crate::replication::divergence::corrupt_row;
@@ -101,6 +102,34 @@ fn an_idle_client_keeps_no_space_of_a_replaced_database() {
     });
     connection.run("UPDATE large SET i = i + 1");
     assert_eq!(connection.run(SUM), "501500");
+}
+
+/// The child gives the number of every inherited descriptor to a file of its own, as a daemon may.
+#[test]
+fn a_forked_child_neither_reads_nor_closes_the_inherited_descriptor() {
+    const PROGRAM: &str = "import os, sqlite3, sys
+db = sqlite3.connect(sys.argv[1])
+read = lambda: db.execute(sys.argv[2]).fetchone()[0]
+read()
+if os.fork():
+    sys.exit(os.wait()[1] != 0)
+os.closerange(3, 50)
+own = [os.open('/dev/zero', os.O_RDONLY) for _ in range(3, 50)]
+print(read(), read())
+assert all(os.readlink(f'/proc/self/fd/{it}') == '/dev/zero' for it in own)
+assert any(os.path.realpath(it).endswith('main.db') for it in os.scandir('/proc/self/fd'))";
+    let (_cluster, marker) = start_one("CREATE TABLE t (x)", "--mount");
+    let library = Library::new();
+    let mut python = library.preloaded("python3");
+    python
+        .args(["-c", PROGRAM])
+        .arg(with_tiny_cache(&marker, None))
+        .arg(SUM);
+    let ran = run(python, "");
+    assert!(
+        ran.code == Some(0) && ran.out.starts_with("500500 500500"),
+        "{ran:?}"
+    );
 }
 
 /// Rule 16: a quarantined node serves no reads.
