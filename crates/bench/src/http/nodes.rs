@@ -5,7 +5,7 @@
 //!
 //! Invariant 2: a node is restarted with the same command line that first started it.
 
-use super::client::{append_request, append_request_with_body, post, send_once};
+use super::client::{append_request, append_request_with_body, post, send_once, send_with_timeout};
 use crate::network::{Addresses, Relays, allocate_addresses};
 use crate::{BenchError, affinity, cpu};
 use serde_json::Value;
@@ -24,6 +24,8 @@ pub(crate) const NODE_NUMBER: &str = "{node}";
 
 /// Timeout for nodes to become ready.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Interval between two polls of a node.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -239,6 +241,21 @@ impl Nodes {
         let mut request = Vec::new();
         append_request(&mut request, "GET", "/readyz?sync&timeout=1s");
         matches!(send_once(self.http(node), &request).await, Ok((200, _)))
+    }
+
+    /// Completes a checkpoint on every node, which keeps it out of the next measurement.
+    pub(crate) async fn checkpoint(&self) -> Result<(), BenchError> {
+        let mut request = Vec::new();
+        post(&mut request, "/snapshot", "");
+        for address in self.all_http() {
+            let (status, body) = send_with_timeout(CHECKPOINT_MAX, &address, &request).await?;
+            if !(200..300).contains(&status) {
+                return Err(BenchError::Answer(
+                    String::from_utf8_lossy(&body).into_owned(),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Waits until the initial members, which must be running, have applied all committed entries.

@@ -88,6 +88,7 @@ fn measure(
         return Ok(None);
     }
     open(marker)?.execute_batch(&[plain::CREATE, &plain::fill(), FILL_LARGE].join(";"))?;
+    cluster.checkpoint(runtime)?;
     let uncached = vary_marker(marker, "uncached", |marker| marker.cache_mib = 0)?;
     let rounds = Rounds::run(bench.rounds, || {
         // Both caches are empty after these steps.

@@ -100,6 +100,12 @@ impl Mounted {
         })
     }
 
+    /// Moves all pages to the nodes' database files, where most of a large database is.
+    fn checkpoint(&self, runtime: &Runtime) -> Result<(), BenchError> {
+        runtime.block_on(self.nodes.wait_for_followers())?;
+        runtime.block_on(self.nodes.checkpoint())
+    }
+
     /// Returns whether the node that was the leader at the start is still the leader.
     fn has_same_leader(&self, runtime: &Runtime) -> Result<bool, BenchError> {
         Ok(runtime.block_on(self.nodes.leader())? == self.leader)

@@ -49,6 +49,7 @@ pub(super) fn reads(
         connection.execute_batch(&[plain::CREATE, &plain::fill(), FILL_LARGE].join(";"))?;
     }
     plain.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")?;
+    cluster.checkpoint(runtime)?;
     let linearizable = vary_marker(mount, "linearizable", |it| it.level = Level::Linearizable)?;
     let linearizable = open(&linearizable)?;
     let uncached = vary_marker(mount, "uncached", |marker| marker.cache_mib = 0)?;

@@ -3,14 +3,13 @@
 
 mod floods;
 
-use super::client::{Connection, post, send_with_timeout};
+use super::client::{Connection, post};
 use super::nodes::Nodes;
 use super::{HttpBench, REPLICATED, runtime};
 use crate::report::Rounds;
 use crate::{BenchError, Report, Row, Target};
 use futures_util::future::try_join_all;
 use std::process::Command;
-use std::time::Duration;
 
 const MEMORY_MIB: u64 = 256;
 const TABLES: usize = 20;
@@ -21,8 +20,6 @@ const REQUESTS: usize = 4;
 
 const READ: &str = r#"["SELECT b FROM t1 WHERE id = 5"]"#;
 const WRITE: &str = r#"["INSERT INTO t2 (b) VALUES (hex(randomblob(20)))"]"#;
-
-const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Sends a request that must succeed, and returns the body of its response.
 async fn send(connection: &mut Connection, path: &str, body: &str) -> Result<String, BenchError> {
@@ -79,21 +76,6 @@ async fn populate(bench: &HttpBench, nodes: &Nodes, count: usize) -> Result<(), 
     .await
 }
 
-/// Keeps the checkpoints of one measurement out of the next.
-async fn checkpoint(nodes: &Nodes) -> Result<(), BenchError> {
-    let mut request = Vec::new();
-    post(&mut request, "/snapshot", "");
-    for address in nodes.all_http() {
-        let (status, body) = send_with_timeout(CHECKPOINT_MAX, &address, &request).await?;
-        if !(200..300).contains(&status) {
-            return Err(BenchError::Answer(
-                String::from_utf8_lossy(&body).into_owned(),
-            ));
-        }
-    }
-    Ok(())
-}
-
 /// Returns the seconds that `sqlrep db migrate` takes for the databases that match `pattern`.
 async fn migrate(
     bench: &HttpBench,
@@ -104,7 +86,7 @@ async fn migrate(
     let script = bench.folder.join("migration.sql");
     let sql = format!("ALTER TABLE t3 ADD c{version}; CREATE INDEX m{version} ON t3 (c{version});");
     std::fs::write(&script, sql).map_err(BenchError::Runtime)?;
-    checkpoint(nodes).await?;
+    nodes.checkpoint().await?;
     let mut command = Command::new(&bench.program);
     command.env_clear().args([
         "db",
@@ -139,7 +121,7 @@ async fn scale_rows(
     for pattern in ["t*0", "t*1", "t*2"] {
         tenth += migrate(bench, nodes, pattern, 2).await? / 3.0;
     }
-    checkpoint(nodes).await?;
+    nodes.checkpoint().await?;
     let row = |name, unit, value| Row::of(name, REPLICATED, unit, &[value]);
     let peak = nodes.peak_resident().and_then(|all| all.into_iter().max());
     let memory = peak.map(|bytes| bytes as f64 / (MEMORY_MIB << 20) as f64);
