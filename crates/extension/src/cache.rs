@@ -69,13 +69,16 @@ impl Cache {
         self.state = Some(state);
     }
 
-    /// Returns whether what was cached at the log index `since` is valid in `state`.
-    fn is_valid(&self, since: u64, state: &State) -> bool {
-        self.state.is_some_and(|own| {
-            own.has_same_pages(state)
-                || (own.generation == state.generation
-                    && (since..=own.index).contains(&state.index))
-        })
+    /// Returns whether what was cached about page `number` at the log index `since` is valid in
+    /// `state`. The lists of changed pages omit those that have been cut off.
+    fn is_valid(&self, number: u32, since: u64, state: &State) -> bool {
+        self.state
+            .filter(|own| number <= own.pages)
+            .is_some_and(|own| {
+                own.has_same_pages(state)
+                    || (own.generation == state.generation
+                        && (since..=own.index).contains(&state.index))
+            })
     }
 
     /// Returns the cache's log index, unless the cache has other pages than `state`.
@@ -86,7 +89,7 @@ impl Cache {
     /// Returns the image that page `number` has in `state`.
     pub(crate) fn get(&mut self, state: &State, number: u32) -> Option<&[u8]> {
         let position = *self.positions.get(&number)?;
-        let is_valid = self.is_valid(self.entries[position].since, state);
+        let is_valid = self.is_valid(number, self.entries[position].since, state);
         let entry = &mut self.entries[position];
         entry.was_used |= is_valid;
         is_valid.then_some(&entry.image)
@@ -94,7 +97,7 @@ impl Cache {
 
     /// Returns the hash that page `number` has in `state`.
     pub(crate) fn hash(&self, state: &State, number: u32) -> Option<Expected> {
-        (self.hashes.get(number)).filter(|it| self.is_valid(it.since, state))
+        (self.hashes.get(number)).filter(|it| self.is_valid(number, it.since, state))
     }
 
     fn hash_bytes_max(&self) -> usize {
@@ -197,6 +200,28 @@ mod tests {
             checksum: index as u64,
             pages: PAGES,
             page_size: 512,
+        }
+    }
+
+    /// The node doesn't list a changed page that a later entry has cut off. Another thread may have
+    /// pinned a state in between.
+    #[test]
+    fn nothing_is_valid_beyond_the_end_of_the_newest_state() {
+        let mut cache = Cache::default();
+        cache.set_limit(1 << 20);
+        cache.advance(state(1), None);
+        for number in [1, PAGES] {
+            cache.insert(&state(1), number, &[1; 512]);
+        }
+        cache.insert_hashes(&state(1), &received(0, vec![1; PAGES as usize], &[]));
+        let shrunk = State {
+            pages: PAGES - 1,
+            ..state(3)
+        };
+        cache.advance(shrunk, Some((state(1), &[])));
+        for (number, is_valid) in [(1, true), (PAGES, false)] {
+            assert_eq!(cache.get(&state(2), number).is_some(), is_valid);
+            assert_eq!(cache.hash(&state(2), number).is_some(), is_valid);
         }
     }
 

@@ -72,8 +72,12 @@ impl SharedCache {
             let cached = |number: u32| {
                 (self.slot(&state, number)).filter(|(slot, _)| slots.get(slot) == Some(&number))
             };
-            let outdated: Option<Vec<_>> =
-                changed.map(|pages| pages.iter().filter_map(|page| cached(page.get())).collect());
+            // A page that was cut off isn't listed, but may have changed in a state in between.
+            let cut_off = (state.pages..old.map_or(0, |(_, old)| old.pages)).map(|index| index + 1);
+            let outdated: Option<Vec<_>> = changed.map(|pages| {
+                let numbers = pages.iter().map(|page| page.get()).chain(cut_off);
+                numbers.filter_map(cached).collect()
+            });
             if let Some(outdated) = outdated.filter(|it| it.len() <= CLEARED_SLOTS_MAX) {
                 for (slot, offset) in outdated {
                     (self.memory).write_at(offset, &[0; shared_pages::HEADER_BYTES])?;

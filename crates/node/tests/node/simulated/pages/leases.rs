@@ -212,7 +212,33 @@ fn shared_cache_loses_only_changed_pages_and_serves_old_and_new_snapshots() {
     });
 }
 
+/// Such a page may have changed in a state in between, which another connection has just pinned.
+fn shared_cache_loses_the_pages_that_are_cut_off() {
+    simulated(async || {
+        let (nodes, leader, follower) = start(&mut World::new(227)).await;
+        let grow = "CREATE TABLE u AS SELECT randomblob(9000)";
+        write(&nodes[leader], grow.to_owned()).await;
+        let cache = Memory::new(1 << 20);
+        let (_board, service) = Memory::mount(&nodes[follower], |options| {
+            options.cache = Some(cache.clone());
+        });
+        let mut old = connect_with_slot(&service).await;
+        old.begin(Level::Linearizable).await.unwrap();
+        fill_cache(&mut old).await;
+        assert_eq!(cached_pages(&cache, &old), [1, 2, 3, 4, 5]);
+        for sql in ["DROP TABLE u", "VACUUM"] {
+            write(&nodes[leader], sql.to_owned()).await;
+        }
+        let mut new = connect_with_slot(&service).await;
+        new.begin(Level::Linearizable).await.unwrap();
+        assert_eq!(new.state.pages, 2);
+        let cached = cached_pages(&cache, &old);
+        assert!(cached.iter().all(|number| *number <= 2), "{cached:?}");
+    });
+}
+
 test_in_mode!(page, Page:
+    shared_cache_loses_the_pages_that_are_cut_off,
     reads_take_no_round_trip_and_writes_take_one_or_three,
     board_is_cleared_before_a_write_completes_and_a_local_read_does_not_restore_it,
     pin_is_reusable_only_if_the_lease_outlasts_it,
