@@ -130,12 +130,21 @@ impl Case {
     /// Returns the metrics that are judged. The others would mostly measure the heartbeats of nodes
     /// that have nothing to do.
     pub(super) fn metrics(&self) -> &'static [Metric] {
-        use Metric::{Bytes, CatchUp, FollowerCpu, LeaderCpu, Rate};
+        use Metric::{Bytes, CatchUp, FollowerCpu, LeaderCpu, MedianLatency, Rate, TailLatency};
         match self.condition {
-            Condition::Normal if self.work.is_read_only() => &[Rate, LeaderCpu],
-            Condition::Normal => &[Rate, Bytes, LeaderCpu, FollowerCpu],
+            Condition::Normal if self.work.is_read_only() => {
+                &[Rate, LeaderCpu, MedianLatency, TailLatency]
+            }
+            Condition::Normal => &[
+                Rate,
+                Bytes,
+                LeaderCpu,
+                FollowerCpu,
+                MedianLatency,
+                TailLatency,
+            ],
             Condition::CatchUp => &[CatchUp],
-            Condition::SlowLink => &[Rate],
+            Condition::SlowLink => &[Rate, MedianLatency, TailLatency],
         }
     }
 }

@@ -5,28 +5,33 @@
 //! this benchmark spends no time on baselines, because a verdict needs only ratios within a round.
 //! The slow link gets its own clusters, so that the other cases don't pay for relays.
 
+mod advice;
+mod balance;
 mod case;
 mod changes;
 mod database;
 mod error;
 mod expression;
+mod figure;
 mod outcome;
 mod page;
 mod rounds;
 mod script;
 mod setup;
+mod text;
 mod traffic;
 mod work;
 
+pub use advice::Advice;
 pub use case::WORKLOADS;
 pub use error::CompareError;
-pub use outcome::{Outcome, summarize};
+pub use outcome::Outcome;
 pub use page::page;
+pub use text::summarize;
 pub use work::ScriptFile;
 
 use crate::BenchError;
 use crate::modes::MODES;
-use crate::modes::verdict::Verdict;
 use case::{Case, Condition};
 use rounds::Samples;
 use sqlrep_env::Env;
@@ -69,6 +74,17 @@ impl CompareBench {
             None => MODES.map(|mode| format!("{mode} mode")),
         }
     }
+}
+
+/// Returns the JSON of each case. The array has no other place for `advice`, so each case has it.
+#[must_use]
+pub fn json(outcomes: &[Outcome], advice: &Advice, is_optimized: bool) -> Vec<serde_json::Value> {
+    let with_advice = |outcome: &Outcome| {
+        let mut json = outcome.json(is_optimized);
+        json["recommendation"] = advice.json();
+        json
+    };
+    outcomes.iter().map(with_advice).collect()
 }
 
 /// The progress of a comparison.
@@ -131,7 +147,7 @@ pub async fn compare(
                 Err(error @ CompareError::Stalled { .. }) if is_slow(case) => {
                     let mut outcome =
                         Outcome::measured(title, case, bench.sides(), Samples::default());
-                    outcome.verdict = Verdict::withheld(format!("{error}; raise --link-mbit"));
+                    outcome.withhold(format!("{error}; raise --link-mbit"));
                     on_event(Event::Finished(Box::new(outcome)));
                     break;
                 }

@@ -1,14 +1,14 @@
-//! The figures and the verdict of one case, as text and as JSON.
+//! The figures and the verdict of one case, and their JSON.
 
+use super::balance::Balance;
 use super::case::{Case, Condition};
+use super::figure::Figure;
 use super::rounds::Samples;
 use super::traffic::{ScriptTally, Tally};
-use crate::http::REPLICATED;
 use crate::modes::SubjectResult;
-use crate::modes::cluster::Measurement;
 use crate::modes::comparison::format_clients;
-use crate::modes::verdict::{Finding, Metric, RULE, Verdict};
-use crate::report::{Row, format_rounds, short};
+use crate::modes::verdict::{Finding, Metric, Verdict};
+use crate::report::format_rounds;
 use serde_json::{Value, json};
 use std::fmt::Write;
 
@@ -23,70 +23,21 @@ const UNCHANGED_PERCENT_MAX: u64 = 90;
 /// The median ratio beyond which an unclear difference is worth more rounds.
 const LARGE_RATIO: f64 = 1.2;
 
-/// One metric of both sides.
-pub(super) struct Figure {
-    pub(super) rows: [Row; 2],
-    pub(super) finding: Finding,
-}
-
-impl Figure {
-    /// Returns `None` if there is no round, or if the platform lacks the metric.
-    fn of(metric: Metric, rounds: &[[Measurement; 2]]) -> Option<Self> {
-        let value = |it: &Measurement| match metric {
-            Metric::Rate => Some(it.applied_per_second()),
-            Metric::Bytes => Some(it.wire_bytes()),
-            Metric::LeaderCpu => it.cpu_us_of(0),
-            Metric::FollowerCpu => Some(f64::midpoint(it.cpu_us_of(1)?, it.cpu_us_of(2)?)),
-            Metric::TotalCpu => it.cpu_us(),
-            Metric::CatchUp => Some(it.drain.as_secs_f64() * 1e3),
-        };
-        let side = |side: usize| {
-            rounds
-                .iter()
-                .map(|both| value(&both[side]))
-                .collect::<Option<_>>()
-        };
-        let values: [Vec<f64>; 2] = [side(0)?, side(1)?];
-        let ratios = values[0]
-            .iter()
-            .zip(&values[1])
-            .map(|(a, b)| b / a)
-            .collect();
-        let (name, unit) = metric.label();
-        (!rounds.is_empty()).then(|| Self {
-            rows: values.map(|values| Row::of(name, REPLICATED, unit, &values)),
-            finding: Finding::of(metric, ratios),
-        })
-    }
-
-    pub(super) fn caption(&self) -> String {
-        let (name, unit) = self.finding.metric.label();
-        match self.finding.metric {
-            Metric::Rate => format!("{name}{unit}"),
-            Metric::CatchUp => format!("{name} ({unit})"),
-            _ => format!("{name} ({unit}/request)"),
-        }
-    }
-
-    /// Formats the ratio with its confidence interval.
-    pub(super) fn format_ratio(&self) -> String {
-        let ratio = short(self.finding.median);
-        match self.finding.interval {
-            Some((low, high)) => format!("{ratio} ({} to {})", short(low), short(high)),
-            None => ratio,
-        }
-    }
-}
-
 /// The result of one case.
 pub struct Outcome {
     pub(super) title: String,
-    work: &'static str,
-    condition: Condition,
+    pub(super) work: &'static str,
+    pub(super) condition: Condition,
     pub(super) sides: [String; 2],
     samples: Samples,
     pub(super) figures: Vec<Figure>,
-    pub(super) verdict: Verdict,
+    /// The verdict in JSON, which ignores the latency and the size of a difference.
+    verdict: Verdict,
+    /// The verdict of the balance, which the reports show.
+    pub(super) weighed: Verdict,
+    /// The weighed differences, unless the verdict is withheld or nothing was measured.
+    pub(super) balance: Option<Balance>,
+    pub(super) rejected_by: Option<usize>,
 }
 
 impl Outcome {
@@ -97,31 +48,65 @@ impl Outcome {
         samples: Samples,
     ) -> Self {
         let figure = |metric: &Metric| Figure::of(*metric, &samples.stable);
-        let figures: Vec<Figure> = case.metrics().iter().filter_map(figure).collect();
-        let findings: Vec<Finding> = figures.iter().map(|figure| figure.finding).collect();
-        let verdict = judge(&sides, &findings, &samples.tallies);
+        let figures = case.metrics().iter().filter_map(figure).collect();
+        Self::of(title, case, sides, samples, figures)
+    }
+
+    fn of(
+        title: String,
+        case: &Case,
+        sides: [String; 2],
+        samples: Samples,
+        figures: Vec<Figure>,
+    ) -> Self {
+        let mut findings: Vec<Finding> = figures.iter().map(|figure| figure.finding).collect();
+        let mut weighed = judge(&sides, &findings, &samples.tallies);
+        let balance = (!weighed.is_withheld()).then(|| Balance::of(&figures));
+        if let Some(balance) = &balance
+            && findings.iter().any(|finding| finding.better().is_some())
+        {
+            weighed.better = balance.better();
+            weighed.summary = weighed
+                .better
+                .map_or("about equal", |side| &sides[side])
+                .to_owned();
+        }
+        findings.retain(|finding| !finding.metric.is_latency());
         Self {
             title,
             work: case.name,
             condition: case.condition,
+            verdict: judge(&sides, &findings, &samples.tallies),
+            weighed,
+            balance,
+            rejected_by: None,
             sides,
             samples,
             figures,
-            verdict,
         }
+    }
+
+    pub(super) fn withhold(&mut self, reason: String) {
+        self.verdict = Verdict::withheld(reason);
+        self.weighed = self.verdict.clone();
+        self.balance = None;
     }
 
     /// Returns the outcome for a file that only `side` rejects.
     pub(super) fn rejected(file: &str, sides: [String; 2], side: usize, error: &str) -> Self {
+        let verdict = Verdict {
+            better: Some(1 - side),
+            summary: format!("only {}", sides[1 - side]),
+            reasons: vec![format!("{} rejects {error}", sides[side])],
+        };
         Self {
             title: file.to_owned(),
             work: "scripts",
             condition: Condition::Normal,
-            verdict: Verdict {
-                better: Some(1 - side),
-                summary: format!("only {}", sides[1 - side]),
-                reasons: vec![format!("{} rejects {error}", sides[side])],
-            },
+            weighed: verdict.clone(),
+            verdict,
+            balance: None,
+            rejected_by: Some(side),
             sides,
             samples: Samples::default(),
             figures: Vec::new(),
@@ -142,8 +127,7 @@ impl Outcome {
     }
 
     /// Returns the outcome as JSON, which records whether the nodes' build is optimized.
-    #[must_use]
-    pub fn json(&self, is_optimized: bool) -> Value {
+    pub(super) fn json(&self, is_optimized: bool) -> Value {
         let name = |side: Option<usize>| side.map(|side| &self.sides[side]);
         let ratio = |Figure { finding, .. }: &Figure| {
             json!({
@@ -161,6 +145,8 @@ impl Outcome {
             "verdict": self.verdict.summary,
             "better": name(self.verdict.better),
             "reasons": self.verdict.reasons,
+            "weighed_verdict": self.weighed.summary,
+            "balance": self.balance.as_ref().map(|balance| balance.log().exp()),
             "rounds": self.samples.stable.len(),
             "left_out": self.samples.left_out,
             "backlog": self.samples.backlog,
@@ -250,37 +236,16 @@ fn judge(sides: &[String; 2], findings: &[Finding], tallies: &[Tally; 2]) -> Ver
     verdict
 }
 
-pub(super) fn describe_early_end(cause: &str) -> String {
-    format!("This report is incomplete, because the comparison ended early: {cause}")
-}
-
-/// Returns the text report. The verdicts come last, where they stay visible in a terminal.
-/// `early_end` is the cause if the comparison didn't finish.
-#[must_use]
-pub fn summarize(outcomes: &[Outcome], early_end: Option<&str>) -> String {
-    let mut out = String::new();
-    for one in outcomes.iter().filter(|one| !one.figures.is_empty()) {
-        put!(out, "\n{}: {}\n", one.title, one.describe_rounds());
-        let mut line = |name: &str, [first, second]: &[String; 2], ratio: &str| {
-            put!(out, "  {name:<28}{first:>18}{second:>18}   {ratio}\n");
-        };
-        line("", &one.sides, "ratio (99% interval)");
-        for figure in &one.figures {
-            let medians = figure.rows.each_ref().map(|row| short(row.median));
-            line(&figure.caption(), &medians, &figure.format_ratio());
-        }
+#[cfg(test)]
+impl Outcome {
+    /// Returns a case of both modes in which only the rate differs, by `ratio`.
+    pub(super) fn with_rate(work: &'static str, condition: Condition, ratio: f64) -> Self {
+        let mut case = Case::built_in(&[]).remove(0);
+        (case.name, case.condition) = (work, condition);
+        let sides = ["statement mode", "page mode"].map(String::from);
+        let figures = vec![Figure::steady(Metric::Rate, [1.0, ratio])];
+        Self::of(work.to_owned(), &case, sides, Samples::default(), figures)
     }
-    out.push_str("\nVerdict\n");
-    for one in outcomes {
-        put!(out, "  {}: {}\n", one.title, one.verdict.summary);
-        for reason in &one.verdict.reasons {
-            put!(out, "      {reason}\n");
-        }
-    }
-    if let Some(cause) = early_end {
-        put!(out, "\n{}\n", describe_early_end(cause));
-    }
-    out + &format!("\nEvery acknowledged write survives {REPLICATED}.\n{RULE}\n")
 }
 
 #[cfg(test)]
@@ -336,6 +301,28 @@ mod tests {
             assert_eq!(verdict.summary, summary);
             assert!(verdict.reasons[1].starts_with(&format!("b: {unchanged} of 100 ")));
         }
+    }
+
+    #[test]
+    fn the_reports_weigh_a_trade_off_and_the_keys_of_json_keep_their_rule() {
+        let figures = vec![
+            Figure::steady(Metric::Rate, [1.0, 2.0]),
+            Figure::steady(Metric::Bytes, [1.0, 1.11]),
+            Figure::steady(Metric::TailLatency, [2.0, 1.0]),
+        ];
+        let (case, sides) = (&Case::built_in(&[])[0], ["a", "b"].map(String::from));
+        let outcome = Outcome::of(String::new(), case, sides, Samples::default(), figures);
+        assert_eq!(
+            outcome.weighed.reasons[1],
+            "b: 2.00x the rate, 2.00x lower p99 latency"
+        );
+        let json = outcome.json(true);
+        assert_eq!(
+            [&json["verdict"], &json["weighed_verdict"]],
+            ["trade-off", "b"]
+        );
+        assert_eq!(json["reasons"][1], "b: 2.00x the rate");
+        assert_eq!(json["subjects"][0]["figures"]["p99 latency"]["median"], 2.0);
     }
 
     #[test]

@@ -17,6 +17,8 @@ const MARGIN: f64 = 1.05;
 /// The smallest number of rounds that has an interval.
 const ROUNDS_MIN: usize = 8;
 
+const WITHHELD: &str = "no verdict";
+
 /// The rule, for the readers of a report.
 pub(crate) const RULE: &str =
     "A difference is clear if it exceeds 5% with 99% confidence, by a sign test on paired rounds.";
@@ -30,6 +32,8 @@ pub(crate) enum Metric {
     FollowerCpu,
     TotalCpu,
     CatchUp,
+    MedianLatency,
+    TailLatency,
 }
 
 impl Metric {
@@ -42,7 +46,13 @@ impl Metric {
             Self::FollowerCpu => ("CPU, follower", "us"),
             Self::TotalCpu => ("CPU, all nodes", "us"),
             Self::CatchUp => ("catch-up time", "ms"),
+            Self::MedianLatency => ("median latency", "ms"),
+            Self::TailLatency => ("p99 latency", "ms"),
         }
+    }
+
+    pub(crate) fn is_latency(self) -> bool {
+        matches!(self, Self::MedianLatency | Self::TailLatency)
     }
 
     fn advantage(self) -> &'static str {
@@ -53,6 +63,8 @@ impl Metric {
             Self::FollowerCpu => "less follower CPU",
             Self::TotalCpu => "less CPU",
             Self::CatchUp => "faster catch-up",
+            Self::MedianLatency => "lower median latency",
+            Self::TailLatency => "lower p99 latency",
         }
     }
 }
@@ -106,7 +118,7 @@ impl Finding {
         is_clear.then_some(usize::from((low > 1.0) == (self.metric == Metric::Rate)))
     }
 
-    fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let factor = self.median.max(self.median.recip());
         format!("{}x {}", brief(factor), self.metric.advantage())
     }
@@ -148,11 +160,15 @@ impl Verdict {
         }
     }
 
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.summary == WITHHELD
+    }
+
     /// Returns the verdict for measurements that allow no conclusion.
     pub(crate) fn withheld(reason: String) -> Self {
         Self {
             better: None,
-            summary: "no verdict".to_owned(),
+            summary: WITHHELD.to_owned(),
             reasons: vec![reason],
         }
     }

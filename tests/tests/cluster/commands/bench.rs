@@ -418,6 +418,9 @@ fn script_is_compared_under_each_condition_and_its_errors_are_counted() {
 fn script_that_one_mode_rejects_is_a_verdict() {
     let (all, html) = compare_script("SELECT 1;\nINSERT INTO t VALUES (sqlite_version());");
     assert_eq!(all[0]["verdict"], "only page mode");
+    assert_eq!(all[0]["recommendation"]["mode"], "page mode");
+    let advice = "Use page mode, because statement mode rejects";
+    assert!(html.contains(advice) && !html.contains("<a>.sql"), "{html}");
     assert!(html.contains("&lt;a&gt;.sql:2: "), "{html}");
 }
 

@@ -7,7 +7,7 @@ use super::printer::{Printer, describe_host, is_optimized};
 use crate::commands::node::Mode;
 use crate::output::terminal;
 use sqlrep_bench::BenchError;
-use sqlrep_bench::compare::{CompareBench, Event, compare, page, summarize};
+use sqlrep_bench::compare::{Advice, CompareBench, Event, compare, json, page, summarize};
 use sqlrep_env::Env;
 use sqlrep_server::Signals;
 use std::io::{self, IsTerminal};
@@ -67,13 +67,17 @@ pub(super) fn run(
     }
     let early_end = result.as_ref().err().map(Failure::to_string);
     let early_end = early_end.as_deref();
+    let advice = Advice::of(&outcomes, early_end.is_none());
     match &mut printer.json {
-        Some(all) => all.extend(outcomes.iter().map(|one| one.json(is_optimized()))),
-        None => printer.printed = terminal::out(&summarize(&outcomes, early_end)),
+        Some(all) => all.extend(json(&outcomes, &advice, is_optimized())),
+        None => printer.printed = terminal::out(&summarize(&outcomes, &advice, early_end)),
     }
     let written = arguments.html.file.clone().map_or(Ok(()), |file| {
-        std::fs::write(&file, page(&bench, &outcomes, &describe_host(), early_end))
-            .map_err(|source| Failure::Report { file, source })
+        std::fs::write(
+            &file,
+            page(&bench, &outcomes, &advice, &describe_host(), early_end),
+        )
+        .map_err(|source| Failure::Report { file, source })
     });
     result.and(written)
 }
