@@ -311,6 +311,8 @@ pub struct Mismatch {
 /// 7. `checkpoint_step` never goes beyond `log_durable` and stops before an incomplete split set.
 /// 8. All methods except `prepare`, `finish` and `install` may be called concurrently from any
 ///    thread.
+///
+/// [`conformance::state_machine`](crate::conformance::state_machine) tests an implementation.
 pub trait StateMachine: Send + Sync + 'static {
     /// A client's request.
     type Request: Send + 'static;

@@ -106,7 +106,7 @@ pub struct MemberCall {
     pub expected: NodeId,
 }
 
-/// Connections to and from members, each authenticated by a handshake.
+/// Connections to and from members.
 ///
 /// Contract:
 /// 1. A link delivers whole frames in order until it ends. Nothing is retransmitted after a
@@ -114,10 +114,28 @@ pub struct MemberCall {
 /// 2. A frame above [`Lane::frame_bytes_max`] ends the link before memory is allocated for the
 ///    frame.
 /// 3. `connect` makes one attempt. The caller is responsible for backoff.
-/// 4. A failed handshake is reported on both sides as [`TransportError::Refused`] or
-///    [`TransportError::OtherCluster`], with a message that identifies both nodes.
-/// 5. Queues are bounded: a sender waits while its link's queue is full.
+/// 4. `connect` reports a failed check as [`TransportError::Refused`] or
+///    [`TransportError::OtherCluster`], with a message that identifies both nodes. Neither side
+///    gets a link.
+/// 5. Queues are bounded: a sender waits while its link's queue is full. Other links don't.
 /// 6. Dropping a [`Link`] closes it, and the remote receiver then returns `None`.
+///
+/// # What a connection must check
+///
+/// Raft loses writes if it takes one node for another, so these checks precede the first frame:
+///
+/// | Check | Otherwise |
+/// | --- | --- |
+/// | The node at the address is `node`, if that is given. | After two machines have swapped their addresses, a vote counts for the wrong node. |
+/// | It has [`Peer::directory`], unless that is zero. | A node that has lost its disk votes a second time, and forgets what it acknowledged. |
+/// | A caller that is a member has that member's directory. | The same. |
+/// | Both nodes have the same cluster ID, unless one has none yet. | The leader of another cluster overwrites the log. |
+///
+/// [`Member::membership`](crate::Member::membership) reports the members and the cluster ID. The
+/// `Host` of `sqlrep-host` makes all these checks itself, so its transport needs none of them.
+///
+/// [`conformance::transport`](crate::conformance::transport) tests the contract, and
+/// [`conformance::transport_checks`](crate::conformance::transport_checks) the first two checks.
 #[async_trait]
 pub trait Transport: Send + Sync {
     /// Opens a link to the member at `peer`. `node` is the node expected there, or `None` if that
