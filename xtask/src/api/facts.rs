@@ -70,15 +70,7 @@ pub(super) fn collect(tree: &Tree, released: &BTreeSet<&str>) -> TaskResult<Api>
             (Item::Trait(one), Some(name)) => collector.add_trait(id, name, one)?,
             (Item::Impl(block), _) => collector.add_impl(id, block)?,
             (Item::Macro(one), _) if has(&one.attrs, "macro_export") => {
-                let home = &index.modules[definition.module].crate_name;
-                let path = format!("{home}::{}!", definition.name);
-                for (matcher, _) in macros::rules(&one.mac.tokens) {
-                    collector.add(
-                        &path,
-                        &definition.marks,
-                        &format!("macro({})", pattern(&matcher)),
-                    );
-                }
+                collector.add_macro(id, one);
             }
             _ => {}
         }
@@ -101,11 +93,45 @@ impl<'a> Collector<'a> {
         if marks.is_test {
             return;
         }
-        let features = marks.features.iter().map(|cfg| format!("requires {cfg}"));
-        for text in features.chain([text.to_owned()]) {
+        // A manifest that was written before a default feature existed has that feature.
+        let home = path.split([':', '/']).next().unwrap_or_default();
+        let optional = marks.features.iter();
+        let optional = optional.filter(|cfg| !self.is_default_feature(home, cfg));
+        let features = Vec::from_iter(optional.map(|cfg| format!("requires {cfg}")));
+        for text in features.into_iter().chain([text.to_owned()]) {
             self.api.all.insert(Fact::new(path, &text));
             if !marks.is_hidden {
                 self.api.documented.insert(Fact::new(path, &text));
+            }
+        }
+    }
+
+    /// Returns whether `cfg` names one feature, which the crate `home` enables by default.
+    fn is_default_feature(&self, home: &str, cfg: &str) -> bool {
+        let manifest = self.index.crates.get(home).map(|(_, manifest)| manifest);
+        let defaults = manifest.and_then(|it| it.get("features")?.get("default")?.as_array());
+        let mut names = defaults
+            .into_iter()
+            .flatten()
+            .filter_map(toml::Value::as_str);
+        names.any(|name| cfg == format!("cfg(feature = {name:?})"))
+    }
+
+    /// Adds the rules of an exported macro, in its own crate and in those that re-export it.
+    fn add_macro(&mut self, id: ItemId, item: &syn::ItemMacro) {
+        let index = self.index;
+        let definition = &index.items[id];
+        let home = &index.modules[definition.module].crate_name;
+        let mut places = vec![(home, &definition.marks)];
+        for (name, (root, _)) in &index.crates {
+            let bindings = index.modules[*root].bindings.iter();
+            let exports = bindings.filter(|it| it.is_public && it.name == definition.name);
+            places.extend(exports.filter(|_| name != home).map(|it| (name, &it.marks)));
+        }
+        for (name, marks) in places {
+            let path = format!("{name}::{}!", definition.name);
+            for (matcher, _) in macros::rules(&item.mac.tokens) {
+                self.add(&path, marks, &format!("macro({})", pattern(&matcher)));
             }
         }
     }

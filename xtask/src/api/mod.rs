@@ -84,8 +84,9 @@ fn check_growth(tree: &Tree, text: &str, open: &[&str]) -> TaskResult<()> {
         let Some(addition) = line.strip_prefix("+ ") else {
             continue;
         };
-        let name = addition.split([':', '/']).next().unwrap_or_default();
-        if !open.contains(&name) {
+        // A feature has a path such as `a/fast`, and adds no item by itself.
+        let name = addition.split(':').next().unwrap_or_default();
+        if !name.contains('/') && !open.contains(&name) {
             problems.push(format!(
                 "the public API of {name} may not grow, but has `{addition}`; make it private, or \
                  mark it with #[doc(hidden)]"

@@ -96,7 +96,7 @@ fn breaks_are_rejected_and_cannot_be_regenerated_or_released() {
         ("#[macro_export]", "", "a::store! lost"),
         (", mock = []", "", "a/mock lost"),
         ("[\"fast\"]", "[]", "a/default lost `enables fast`"),
-        ("mod open", "#[cfg(feature = \"fast\")] mod open", "a::open now requires cfg"),
+        ("mod open", "#[cfg(feature = \"mock\")] mod open", "a::open now requires cfg"),
         ("\"b\"", "\"b\"\npackage.publish = false", "b lost `crate`"),
         ("// more", "pub struct New { pub a: u8 }", "new type a::New"),
         ("// more", "pub enum New { A }", "new type a::New"),
@@ -133,6 +133,7 @@ fn refactoring_leaves_the_listing_unchanged() {
         &[("Clone, Debug", "Clone"), ("// more", "impl std::fmt::Debug for Options {}")],
         &[(", Slot);", "); pub struct Slot(pub u64);")],
         &[("secret: u8", "other: u16"), ("fn get(&self);", "fn get(&self) {}")],
+        &[("mod open", "#[cfg(feature = \"fast\")] mod open")],
         &[("// more", "struct Own; impl From<Own> for Handle {}")],
         &[("// more", "#[doc(hidden)] pub mod internal { pub enum New { A } }")],
     ];
@@ -155,6 +156,7 @@ fn additions_must_be_listed_and_are_frozen_by_a_release() {
         ("// more", "#[non_exhaustive] pub enum New { A }", "+ a::New: enum\n"),
         ("// more", "pub struct New(u8);", "+ a::New: struct\n"),
         ("// more", "pub trait New { fn get(); }", "+ a::New: requires get\n"),
+        ("// lower", "pub use a::store;", "+ b::store!: macro("),
         ("// lower", "pub use a::Mode;", "+ b::Mode: = a::Mode\n"),
         ("pub struct Handle", "pub type Handle = Db; pub struct Db", "+ a::Db: = a::Handle\n"),
     ];
