@@ -7,6 +7,7 @@
 use crate::sockets::{Halves, Listener, ReadHalf, Sockets, WriteHalf};
 use async_trait::async_trait;
 use sqlrep_access::{Acceptor, AccessError, Connector, Identity, Trust, begins_tls};
+use sqlrep_core::Lane;
 use std::io::{self, Cursor};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -65,7 +66,11 @@ impl Sockets for TlsSockets {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Halves> {
-        let (reading, writing) = self.sockets.connect(address).await?;
+        self.connect_lane(address, Lane::Client).await
+    }
+
+    async fn connect_lane(&self, address: &str, lane: Lane) -> io::Result<Halves> {
+        let (reading, writing) = self.sockets.connect_lane(address, lane).await?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let called = self
             .tls
@@ -77,7 +82,7 @@ impl Sockets for TlsSockets {
             // A node without TLS closes the connection, so retry in plaintext. Never fall back
             // after a TLS error such as an untrusted certificate.
             Err(error) if self.tls.plain_too && error.kind() != io::ErrorKind::InvalidData => {
-                self.sockets.connect(address).await
+                self.sockets.connect_lane(address, lane).await
             }
             Err(error) => Err(error),
         }

@@ -59,6 +59,7 @@ mod frames;
 mod handshake;
 mod hello;
 mod link;
+mod link_sockets;
 mod listen;
 mod options;
 mod rendezvous;
@@ -66,6 +67,8 @@ mod resolve;
 mod self_connect;
 mod shared;
 mod sockets;
+#[cfg(feature = "srv")]
+mod srv;
 mod transport;
 mod validate;
 
@@ -73,6 +76,8 @@ mod validate;
 pub use capabilities::Capabilities;
 pub use deprecated::*;
 pub use encrypted::{LinkTls, TlsSockets};
+#[doc(hidden)]
+pub use link_sockets::sockets_over;
 pub use options::{Identity, Options, Stats};
 pub use rendezvous::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
 pub use sockets::{Halves, Listener, ReadHalf, Sockets, WriteHalf, system_sockets};

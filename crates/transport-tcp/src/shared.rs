@@ -51,6 +51,10 @@ pub(crate) struct TransportState {
 impl TransportState {
     /// Records the origin of a link that has passed the handshake.
     pub(crate) fn record_origin(&mut self, node: NodeId, from: SocketAddr) {
+        // Sockets other than TCP have no IP addresses.
+        if from.ip().is_unspecified() {
+            return;
+        }
         if self.origins.len() >= ORIGINS_MAX {
             self.origins.retain(|id, _| self.members.contains_key(id));
         }
@@ -245,7 +249,8 @@ impl Shared {
                 us.node
             )))
         })?;
-        let opening = with_timeout(self.options.connect_timeout, self.sockets.connect(address));
+        let opening = self.sockets.connect_lane(address, call.lane);
+        let opening = with_timeout(self.options.connect_timeout, opening);
         let halves = opening.await.map_err(|error| failed(error.into()))?;
         let (mut reading, mut writing) = halves;
         let validator = |listener: &NodeInfo| self.validate_listener(&call, peer, listener);

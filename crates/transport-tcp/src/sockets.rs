@@ -6,6 +6,7 @@
 use crate::{Options, resolve};
 use async_trait::async_trait;
 use socket2::{SockRef, TcpKeepalive};
+use sqlrep_core::Lane;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,6 +46,12 @@ pub trait Sockets: Send + Sync {
     ///
     /// Fails if the connection can't be established.
     async fn connect(&self, address: &str) -> io::Result<Halves>;
+
+    /// Like [`connect`](Self::connect), for a network that distinguishes the lanes.
+    #[doc(hidden)]
+    async fn connect_lane(&self, address: &str, _lane: Lane) -> io::Result<Halves> {
+        self.connect(address).await
+    }
 
     /// Resolves `host:port`, or a service name, to all of its addresses.
     ///
@@ -136,7 +143,7 @@ impl Sockets for SystemSockets {
 
     async fn connect(&self, address: &str) -> io::Result<Halves> {
         if resolve::is_service(address) {
-            let why = "the service name has no SRV record that resolves to a node";
+            let why = resolve::UNRESOLVED_SERVICE;
             return Err(io::Error::new(io::ErrorKind::NotFound, why));
         }
         self.halves(TcpStream::connect(address).await?)

@@ -1,6 +1,7 @@
 //! Integration tests of transports in one process, over the loopback interface.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
+mod conformance;
 mod delivery;
 mod example;
 mod invalid_peers;
