@@ -129,7 +129,10 @@ fn check_manifest(name: &str, level_of_crate: u32, manifest: &str, problems: &mu
                 "{name} depends on {used}, which is not on a lower level"
             ));
         }
-        let outside = used.trim_end_matches("-rt-tokio").trim_end_matches("-rt");
+        let outside = match used.starts_with("openraft-") {
+            true => "openraft",
+            false => used,
+        };
         for (package, users) in RESTRICTED {
             if outside == package && !users.contains(&name) {
                 problems.push(format!(

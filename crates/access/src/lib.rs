@@ -7,6 +7,8 @@
 //!   Ed25519 public keys                         ─► JwtKeys             ─► authorization
 //! ```
 //!
+//! The last two need the default features `users` and `jwt`.
+//!
 //! # Invariants
 //!
 //! 1. A file that changes is reloaded within a second. If the new content is invalid, the previous
@@ -20,13 +22,16 @@
 #![forbid(unsafe_code)]
 
 mod certificates;
+#[cfg(feature = "users")]
 mod databases;
+#[cfg(feature = "users")]
 mod deprecated;
 mod error;
 mod expiry;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;
+#[cfg(feature = "jwt")]
 mod jwt;
 #[doc(hidden)]
 pub mod redact;
@@ -34,21 +39,27 @@ mod secret;
 mod text;
 mod tls;
 mod trust;
+#[cfg(feature = "users")]
 mod users;
 mod watched;
 
+#[cfg(feature = "users")]
 #[doc(hidden)]
 pub use databases::matches_any;
+#[cfg(feature = "users")]
 #[allow(deprecated, reason = "re-exports the deprecated names")]
 pub use deprecated::{Admitted, hashed};
 pub use error::AccessError;
+#[cfg(feature = "jwt")]
 pub use jwt::{JwtAccess, JwtKeys, JwtRejection};
 #[doc(hidden)]
 pub use text::decode_text;
 pub use text::read_text;
 pub use tls::{Acceptor, Connector, Identity, Tls, begins_tls};
 pub use trust::Trust;
+#[cfg(feature = "users")]
 pub use users::{AuthCache, Credentials, Permission, Users, hash_password};
+#[cfg(feature = "users")]
 #[doc(hidden)]
 pub use users::{EditedUser, UserSource};
 #[doc(hidden)]

@@ -118,6 +118,10 @@ impl<T> Watched<T> {
 
     /// Like [`current`](Self::current), but returns the previous value instead of waiting for the
     /// check. Outside a runtime, it blocks like [`get`](Self::get).
+    #[cfg_attr(
+        not(feature = "users"),
+        allow(dead_code, reason = "TLS waits for the check")
+    )]
     pub(crate) fn latest(&self) -> Arc<T>
     where
         T: Send + Sync + 'static,
