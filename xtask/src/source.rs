@@ -49,7 +49,10 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             // The file is an application's.
             "crates/vfs/src/file_lease.rs",
             "crates/vfs/examples/",
+            "crates/host/examples/",
             "crates/sqlrep/examples/",
+            // The directory is that of an application's mount.
+            "crates/sqlrep/src/server.rs",
             "xtask/",
         ],
         "files in a data directory must be accessed through sqlrep_disk",
@@ -89,7 +92,9 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             "crates/bench/",
             "crates/otlp/",
             "crates/webhook/",
+            "crates/host/examples/",
             "crates/sqlrep/examples/",
+            "examples/",
         ],
         "only the networking crates may use sockets",
     ),

@@ -12,7 +12,7 @@
 
 use crate::classify::{Change, Kind, single_statement};
 use crate::output::{Column, Description, Output};
-use crate::parameters::parameter_names;
+use crate::parameter_names;
 use crate::{Connection, ConnectionError};
 use sqlrep_sql::{Parameter, Statement, Value, tokens};
 

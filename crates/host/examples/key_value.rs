@@ -15,7 +15,11 @@ impl SimpleMachine for Store {
         match Vec::from_iter(command.splitn(3, ' '))[..] {
             ["set", key, value] => drop(self.0.insert(key.into(), value.into())),
             ["append", key, value] => self.0.entry(key.into()).or_default().push_str(value),
+            // A restart applies old commands again, so "delete" must keep its reply and its effect.
             ["delete", key] => drop(self.0.remove(key)),
+            // A change gets a new name, which is sent only after all nodes have been upgraded.
+            ["delete-v2", key] if !self.0.contains_key(key) => return "not found".into(),
+            ["delete-v2", key] => drop(self.0.remove(key)),
             _ => return "invalid command".into(),
         }
         "ok".into()

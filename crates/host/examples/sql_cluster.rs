@@ -3,11 +3,10 @@
 //! Run it with `cargo run --example sql_cluster`.
 #![allow(clippy::print_stdout, reason = "the example prints its result")]
 
-use sqlrep_host::{Builder, HostError};
-use sqlrep_sql::{Parameter, Request, Statement, Value};
+use sqlrep_host::{Builder, HostError, Value, request};
 use std::path::Path;
 
-type Mode = sqlrep_wal_sm::PageMachine;
+type Mode = sqlrep_host::PageMachine;
 
 async fn run(data: &Path, addresses: &[&str]) -> Result<Value, HostError> {
     // In production, each machine starts one of these nodes.
@@ -17,19 +16,15 @@ async fn run(data: &Path, addresses: &[&str]) -> Result<Value, HostError> {
         nodes.push(node.cluster(addresses).start_sql::<Mode>().await?);
     }
 
-    let schema = Request::execute("CREATE TABLE IF NOT EXISTS notes (text TEXT)");
+    let schema = request("CREATE TABLE IF NOT EXISTS notes (text TEXT)", ())?;
     nodes[0].execute(schema).await?;
     for node in &nodes {
-        let text = Parameter::Positional(Value::Text("hello".into()));
-        let insert = Request {
-            statements: vec![Statement::new("INSERT INTO notes VALUES (?)", vec![text])],
-            ..Request::default()
-        };
+        let insert = request("INSERT INTO notes VALUES (?)", ["hello"])?;
         node.execute(insert).await?;
     }
 
     nodes.remove(0).stop().await?; // The other two nodes continue.
-    let count = Request::query("SELECT count(*) FROM notes");
+    let count = request("SELECT count(*) FROM notes", ())?;
     let rows = nodes[0].query(count).await?;
     for node in nodes {
         node.stop().await?;

@@ -6,11 +6,12 @@ use crate::standing::{enter_and_watch, store_cluster_id};
 use crate::{Host, HostError, key_expiry};
 use sqlrep_access::Trust;
 use sqlrep_core::{
-    BootstrapPlan, Genesis, KeyLimits, Member, PanicAlarm, Parts, Peer, Settings, StateMachine,
-    StorageError,
+    BootstrapPlan, Genesis, KeyLimits, Member, NodeId, PanicAlarm, Parts, Peer, Settings,
+    StateMachine, StorageError, Transport,
 };
 use sqlrep_transport_tcp::{
-    Identity, LinkTls, Listener, Options, Sockets, TcpTransport, TlsSockets, system_sockets,
+    Identity, LinkTls, Listener, Options, Sockets, TcpTransport, TlsSockets, sockets_over,
+    system_sockets,
 };
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,6 +23,8 @@ use tokio::task::JoinSet;
 /// A node waits for the others for as long as it runs.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+type OpenTransport = Box<dyn FnOnce(NodeId) -> Arc<dyn Transport> + Send + Sync>;
+
 /// The configuration of one node. The same configuration restarts it.
 ///
 /// Starting a node blocks the calling task while it opens the directory. It doesn't wait for the
@@ -29,7 +32,7 @@ const JOIN_WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// [`cluster`](Self::cluster) or [`join`](Self::join), and 128 MiB of disk space for its log.
 #[must_use]
 pub struct Builder {
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
     address: String,
     listen: Option<String>,
     join: Vec<String>,
@@ -37,6 +40,8 @@ pub struct Builder {
     sockets: Arc<dyn Sockets>,
     /// Whether the sockets are TCP. Others may have any form of address.
     is_tcp: bool,
+    /// Opens the transport that replaces `sockets`.
+    own_transport: Option<OpenTransport>,
     secret: Option<PathBuf>,
     tuning: Settings,
     key_limits: KeyLimits,
@@ -57,6 +62,7 @@ impl Builder {
             is_founder: false,
             sockets: system_sockets(&Options::default()),
             is_tcp: true,
+            own_transport: None,
             secret: None,
             tuning: Settings::default(),
             key_limits: KeyLimits::default(),
@@ -100,6 +106,22 @@ impl Builder {
     /// Replaces TCP with your own sockets, or with [`TlsSockets`] that have your certificates.
     pub fn sockets(mut self, sockets: Arc<dyn Sockets>) -> Self {
         (self.sockets, self.is_tcp) = (sockets, false);
+        self.own_transport = None;
+        self
+    }
+
+    /// Replaces TCP with your own [`Transport`], which `open` returns for this node's ID. It must
+    /// accept links at this node's address, which can be any text that it understands.
+    ///
+    /// The host performs its own handshake on each link, and encrypts it if there is a
+    /// [`secret_file`](Self::secret_file). The transport therefore only has to pass
+    /// [`conformance::transport`](sqlrep_core::conformance::transport). The host closes it.
+    pub fn transport(
+        mut self,
+        open: impl FnOnce(NodeId) -> Arc<dyn Transport> + Send + Sync + 'static,
+    ) -> Self {
+        self.own_transport = Some(Box::new(open));
+        self.is_tcp = false;
         self
     }
 
@@ -126,12 +148,15 @@ impl Builder {
         self.check()?;
         kind.settings = key_expiry::switched(kind.settings.as_bytes(), true)?;
         kind.capabilities.key_expiry = true;
-        if let Some(secret) = self.secret.take() {
-            let tls = LinkTls::mutual(sqlrep_access::Identity::Secret(secret), Trust::default());
-            let tls = tls.map_err(|error| HostError::Invalid(error.to_string()))?;
+        let tls = self.load_secret()?;
+        let directory = Directory::lock(&self.directory).await?;
+        if let Some(open) = self.own_transport.take() {
+            self.sockets = sockets_over(open(directory.identify(&kind, &self.address)?.node));
+        }
+        if let Some(tls) = tls {
             self.sockets = Arc::new(TlsSockets::over(self.sockets, tls));
         }
-        let directory = Directory::lock(&self.directory)?;
+        // A new directory is named after its address, so a wrong address should fail first.
         let listen = self.listen.as_ref().unwrap_or(&self.address);
         let listener = duties::bind(&*self.sockets, listen).await?;
         let identity = directory.identify(&kind, &self.address)?;
@@ -144,7 +169,7 @@ impl Builder {
 
         // The transport and the member adopt this alarm.
         let alarm = PanicAlarm::default();
-        let tcp = alarm.enter(|| self.transport(listener, &identity, &kind));
+        let tcp = alarm.enter(|| self.start_handshakes(listener, &identity, &kind));
         let (plan, settings) = (self.plan(&identity), self.settings(&kind));
         let request_bytes_max = settings.request_bytes_max;
         let parts = Parts {
@@ -186,7 +211,16 @@ impl Builder {
         })
     }
 
-    fn check(&self) -> Result<(), HostError> {
+    fn load_secret(&self) -> Result<Option<LinkTls>, HostError> {
+        let Some(secret) = self.secret.clone() else {
+            return Ok(None);
+        };
+        let tls = LinkTls::mutual(sqlrep_access::Identity::Secret(secret), Trust::default());
+        tls.map(Some)
+            .map_err(|error| HostError::Invalid(error.to_string()))
+    }
+
+    pub(crate) fn check(&self) -> Result<(), HostError> {
         let address = &self.address;
         let is_wildcard = address
             .parse()
@@ -216,7 +250,7 @@ impl Builder {
         Ok(())
     }
 
-    fn transport(
+    fn start_handshakes(
         &self,
         listener: Box<dyn Listener>,
         identity: &IdentityFile,
@@ -236,15 +270,20 @@ impl Builder {
         TcpTransport::in_cluster(sockets, listener, own, cluster, Options::default())
     }
 
-    fn plan(&self, identity: &IdentityFile) -> BootstrapPlan {
+    /// Returns this node as the other members know it.
+    pub(crate) fn peer(&self, identity: &IdentityFile) -> Peer {
         let peer = Peer {
             raft: self.address.clone(),
             directory: identity.directory,
             ..Peer::default()
         };
+        peer.with_node_name(identity.node)
+    }
+
+    fn plan(&self, identity: &IdentityFile) -> BootstrapPlan {
         let founders = u32::try_from(self.join.len()).unwrap_or(u32::MAX);
         BootstrapPlan {
-            own: (identity.node, peer.with_node_name(identity.node)),
+            own: (identity.node, self.peer(identity)),
             join: self.join.clone(),
             expect: self.is_founder.then_some(founders),
             voter: true,

@@ -7,6 +7,12 @@ use sqlrep_disk::{Disk, DiskError, RealDisk};
 use sqlrep_env::Env;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Maximum time to wait for a locked directory. An application's own state machine keeps the lock
+/// until the last thread of its host has dropped it.
+const RELEASE_MAX: Duration = Duration::from_secs(2);
 
 /// What a directory and the other nodes must know about a state machine.
 pub(crate) struct Kind {
@@ -21,22 +27,45 @@ pub(crate) struct Kind {
     pub(crate) request_bytes_max: usize,
 }
 
+impl Kind {
+    /// Describes a state machine of the application, which has no settings.
+    pub(crate) fn without_sql(mode: &'static str) -> Self {
+        Self {
+            mode,
+            settings: "{}".to_owned(),
+            engine: (String::new(), 0),
+            capabilities: sqlrep_transport_tcp::Capabilities::default(),
+            // A command is never split, and a larger entry would delay heartbeats.
+            request_bytes_max: 16 << 20,
+        }
+    }
+}
+
 /// A locked data directory.
 pub(crate) struct Directory {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) env: Env,
-    _lock: DirectoryLock,
+    pub(crate) lock: Arc<DirectoryLock>,
 }
 
 impl Directory {
-    pub(crate) fn lock(path: &Path) -> Result<Self, HostError> {
-        let (disk, _lock) = match DirectoryLock::acquire(Arc::new(RealDisk::open(path)?)) {
-            // The disk's own message names a flag of `sqlrep node`.
-            Err(DiskError::Locked { directory }) => return Err(HostError::Locked(directory)),
-            locked => locked?,
+    pub(crate) async fn lock(path: &Path) -> Result<Self, HostError> {
+        let deadline = Instant::now() + RELEASE_MAX;
+        let (disk, lock) = loop {
+            match DirectoryLock::acquire(Arc::new(RealDisk::open(path)?)) {
+                Err(DiskError::Locked { .. }) if Instant::now() < deadline => {
+                    sleep(RELEASE_MAX / 100).await;
+                }
+                // The disk's own message names a flag of `sqlrep node`.
+                Err(DiskError::Locked { directory }) => return Err(HostError::Locked(directory)),
+                locked => break locked?,
+            }
         };
-        let env = Env::real();
-        Ok(Self { disk, env, _lock })
+        Ok(Self {
+            disk,
+            env: Env::real(),
+            lock: Arc::new(lock),
+        })
     }
 
     /// Loads and checks the identity, or creates one.

@@ -47,6 +47,10 @@ pub enum HostError {
     /// A read failed.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The file of an export exists, or can't be written.
+    #[cfg(feature = "sql")]
+    #[error("failed to export the database: {0}")]
+    Export(#[source] io::Error),
     /// A statement failed. Other statements may have taken effect, unless the request is a
     /// transaction.
     #[cfg(feature = "sql")]
@@ -72,7 +76,7 @@ impl HostError {
             Self::Read(error) => error.retry(),
             Self::Invalid(_) | Self::Identity(_) | Self::Log(_) | Self::State(_) => Retry::Useless,
             #[cfg(feature = "sql")]
-            Self::Sql { .. } => Retry::Useless,
+            Self::Export(_) | Self::Sql { .. } => Retry::Useless,
         }
     }
 

@@ -28,7 +28,7 @@ const ELECTION_POLL: Duration = Duration::from_millis(25);
 /// through a failover. Raft runs on the caller's tokio runtime, which other tasks must not block.
 ///
 /// Dropping a host without [`stop`](Self::stop) is equivalent to a crash: no acknowledged write is
-/// lost, and the directory can be opened again immediately.
+/// lost, and the directory can be opened again.
 pub struct Host<M: StateMachine> {
     pub(crate) member: Member<M>,
     pub(crate) machine: Arc<M>,

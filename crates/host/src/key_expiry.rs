@@ -29,10 +29,11 @@ pub(crate) fn is_on(settings: &[u8]) -> bool {
 /// Returns `settings` with the setting turned on or off. It is omitted if it is off.
 pub(crate) fn switched(settings: &[u8], on: bool) -> Result<String, HostError> {
     let mut settings = decode(settings)?;
-    match on {
-        true => settings.insert(NAME.to_owned(), true.into()),
-        false => settings.shift_remove(NAME),
-    };
+    if on {
+        settings.insert(NAME.to_owned(), true.into());
+    } else {
+        settings.retain(|name, _| name != NAME);
+    }
     Ok(Value::Object(settings).to_string())
 }
 
@@ -127,6 +128,11 @@ mod tests {
     fn encoding_is_stable() {
         assert_eq!(switched(b"{}", true).unwrap(), ON);
         assert_eq!(switched(ON.as_bytes(), false).unwrap(), "{}");
+    }
+
+    #[cfg(feature = "sql")]
+    #[test]
+    fn other_settings_keep_their_order() {
         let among_others = switched(br#"{"z":1,"a":2}"#, true).unwrap();
         assert_eq!(among_others, r#"{"z":1,"a":2,"key_expiry_by_age":true}"#);
     }

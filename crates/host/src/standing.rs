@@ -1,6 +1,6 @@
 //! The background tasks that keep track of a host's place in its cluster.
 
-use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter};
+use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter, Lineage};
 use sqlrep_core::{BootstrapPlan, ClusterId, Member, MemberError, StateMachine};
 use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
@@ -50,7 +50,9 @@ pub(crate) async fn store_cluster_id(
     writer: IdentityWriter<IdentityFile>,
     mut stored: ClusterId,
 ) {
-    while let Some((_, id)) = cluster.next(stored, |_, _| false).await {
+    // After a recovery, the replay of the log passes through the former cluster.
+    let succeeds = |stored, applied| Lineage(stored).is_survivor_of(applied);
+    while let Some((_, id)) = cluster.next(stored, succeeds).await {
         if id != stored {
             writer.store(move |identity| identity.cluster = id).await;
             stored = id;

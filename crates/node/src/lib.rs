@@ -48,7 +48,6 @@ mod inline;
 mod invariant;
 mod job;
 mod lazy_worker;
-mod lineage;
 mod machine;
 mod mirror;
 mod mount;
@@ -73,7 +72,6 @@ pub use cluster::JoinState;
 pub use deprecated::{Entering, Surroundings};
 pub use error::{Failure, NodeError};
 pub use inline::mark_client_thread;
-pub use lineage::Lineage;
 pub use mount::{BoardFile, PageService, PageServiceOptions};
 #[doc(hidden)]
 pub use mount::{CacheMemory, MountRecord};
@@ -91,6 +89,8 @@ pub use session::SESSIONS_MAX;
 pub use settings::{ClusterSettings, Difference};
 #[doc(hidden)]
 pub use sqlrep_disk::SharedFile;
+#[doc(inline)]
+pub use sqlrep_host::duties::Lineage;
 pub use sqlrep_replica::CheckpointPolicy;
 pub use sqlrep_transport_tcp::LinkTls;
 pub use timeouts::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};

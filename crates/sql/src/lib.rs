@@ -43,6 +43,8 @@
 //! change counters start at zero or at the values that it carries ([`Request::with_counters`]).
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod binding;
 mod budget;
 mod built_ins;
 mod classify_error;
@@ -59,6 +61,7 @@ mod modules;
 mod nondeterminism;
 mod outline;
 mod panics;
+mod parameter_names;
 mod pragma;
 mod procedure;
 mod reader;

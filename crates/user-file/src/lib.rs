@@ -17,6 +17,7 @@
 )]
 
 mod database;
+mod new_file;
 pub mod origin;
 pub mod original;
 pub mod paths;
@@ -24,4 +25,5 @@ pub mod unreplicated;
 mod writers;
 
 pub use database::{UserFile, Version, has_hot_journal, has_log, is_database, version};
+pub use new_file::NewFile;
 pub use writers::{Unknown, check_writers, lock, may_have_writer};

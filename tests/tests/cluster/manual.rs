@@ -394,7 +394,7 @@ fn embedding_page_quotes_tested_examples() {
 #[test]
 fn readmes_of_the_crates_quote_tested_examples() {
     let page = read("crates/host/examples/sql_cluster.rs");
-    let statement = page.replace("wal_sm::Page", "statement_sm::Statement");
+    let statement = page.replace("PageMachine", "StatementMachine");
     let store = read("crates/host/examples/key_value.rs");
     for (name, example) in [
         ("core", store),

@@ -27,8 +27,8 @@ const ENTRY_POINTS: &str = "
 | --- | --- | --- |
 | Run a cluster, or an existing application on it | the binary of `cli` | [README](../README.md) |
 | Embed a replicated database in a Rust program | `sqlrep` | [Embedding](../docs/applications/embedding.md) |
-| Replicate your own state machine, or assemble a mode yourself | `host` | [The separate crates](../docs/applications/crates.md) |
-| Supply your own log or transport | `core` | [Its README](core/README.md) |
+| Replicate your own state machine, use your own transport, or assemble a mode yourself | `host` | [The separate crates](../docs/applications/crates.md) |
+| Supply your own log | `core` | [Its README](core/README.md) |
 
 | To change | Edit |
 | --- | --- |

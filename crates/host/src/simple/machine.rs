@@ -11,20 +11,21 @@
 
 use super::batch::{self, Batch};
 use super::checkpoint::{CheckpointFile, Draft, STEP_BYTES};
+use super::checksums::Checksums;
 use super::error::SimpleError;
 use super::image::Image;
 use super::transfer::{Sink, Source};
 use bytes::Bytes;
 use sqlrep_core::{
-    Applied, AppliedState, CheckpointStep, Committed, EntryId, EpochId, Interrupt, MachineError,
-    NoInterrupt, ReadError, SnapshotKind, StateMachine,
+    Applied, AppliedState, CheckpointStep, Committed, EntryId, EpochId, Interrupt, LogIndex,
+    MachineError, NoInterrupt, ReadError, SnapshotKind, StateMachine,
 };
 use sqlrep_disk::Disk;
 use sqlrep_env::Lock;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 /// A checkpoint is due once the log has grown by this much, and by the size of the last checkpoint.
 /// The cost of checkpoints thus stays proportional to the writes.
@@ -43,9 +44,11 @@ const PATIENCE: Duration = Duration::from_millis(10);
 pub trait SimpleMachine: Send + 'static {
     /// Applies a committed command, and returns the reply for its writer.
     ///
-    /// The result must depend only on the state and the command, because nothing compares the
-    /// nodes' states. Put times and random numbers in the command, don't rely on the order of a
-    /// `HashMap`, and upgrade all nodes before you write a new kind of command.
+    /// The result must depend only on the state and the command. Put times and random numbers in
+    /// the command, and don't rely on the order of a `HashMap`.
+    ///
+    /// **Never change what an existing command does**, because a restart applies old commands with
+    /// the new code. Add another command instead, and write it once all nodes are upgraded.
     ///
     /// Reject an invalid command in the reply. A panic would repeat on every node at every start.
     fn apply(&mut self, command: &[u8]) -> Vec<u8>;
@@ -63,6 +66,20 @@ pub trait SimpleMachine: Send + 'static {
     ///
     /// An error stops the node.
     fn restore(&mut self, snapshot: &[u8]) -> io::Result<()>;
+
+    /// Returns a checksum of the whole state. By default there is none, and nothing notices if the
+    /// nodes' states differ.
+    ///
+    /// The nodes compare their checksums before the first read after a start, and every second
+    /// while commands are applied. A node that differs from the majority serves no reads until it
+    /// has received the leader's state. A mistake that a majority has made isn't corrected.
+    ///
+    /// This is called after every log entry, so keep the value up to date in `apply`, for example
+    /// as the XOR of the hashes of all records. It must be the same on every platform and in every
+    /// release of your program, and after `restore`. An upgrade may add or remove the method.
+    fn checksum(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The state machine of a [`Host`](crate::Host) with a [`SimpleMachine`].
@@ -75,6 +92,8 @@ pub struct Replicated<S> {
     file: CheckpointFile,
     /// The checkpoint in progress.
     pending: Lock<Option<(Image, Draft)>>,
+    /// Whether the state has no checksum, or one that isn't in dispute.
+    pub(super) is_agreed: watch::Sender<bool>,
 }
 
 /// The positions. Raft's tasks read them, so their lock is never held for long.
@@ -87,6 +106,7 @@ struct Progress {
     log_bytes: usize,
     /// The last snapshot for a follower. Raft asks again after each failed transfer.
     sent: Option<Image>,
+    checksums: Checksums,
 }
 
 impl Progress {
@@ -95,8 +115,16 @@ impl Progress {
         (self.log_bytes, self.sent) = (0, None);
     }
 
-    fn record_restored(&mut self, image: Image) {
-        self.applied = image.end.clone();
+    fn record_applied(&mut self, end: AppliedState, checksum: Option<u64>) {
+        if let Some(id) = end.id {
+            self.checksums.record(id.index, checksum);
+        }
+        self.applied = end;
+    }
+
+    fn record_restored(&mut self, image: Image, checksum: Option<u64>) {
+        self.checksums = Checksums::default();
+        self.record_applied(image.end.clone(), checksum);
         self.record_durable(image);
     }
 
@@ -111,9 +139,10 @@ impl<S: SimpleMachine> Replicated<S> {
         let (file, mut progress) = (CheckpointFile::open(disk)?, Progress::default());
         if let Some(image) = file.load()? {
             state.restore(&image.state).map_err(SimpleError::Restore)?;
-            progress.record_restored(image);
+            progress.record_restored(image, state.checksum());
         }
         Ok(Self {
+            is_agreed: watch::Sender::new(state.checksum().is_none()),
             state: Arc::new(Mutex::new(Some(state))),
             applying: Lock::new(None),
             progress: Lock::new(progress),
@@ -229,13 +258,15 @@ impl<S: SimpleMachine> StateMachine for Replicated<S> {
     }
 
     fn finish(&self, end: AppliedState) -> Result<(), MachineError> {
-        let _state = self.applying.lock().take();
+        let prepared = self.applying.lock().take();
+        let state = prepared.unwrap_or_else(|| self.lock_state());
+        let checksum = state.as_ref().and_then(S::checksum);
         let mut progress = self.progress.lock();
         assert!(
             end.id > progress.applied.id,
             "an entry must only be applied once"
         );
-        progress.applied = end;
+        progress.record_applied(end, checksum);
         progress.log_bytes += ENTRY_BYTES;
         Ok(())
     }
@@ -279,8 +310,20 @@ impl<S: SimpleMachine> StateMachine for Replicated<S> {
         // A snapshot that the user's code rejects must not replace the checkpoint.
         state.restore(&image.state).map_err(SimpleError::Restore)?;
         draft.commit().map_err(SimpleError::from)?;
+        let checksum = state.checksum();
         *guard = Some(state);
-        self.progress.lock().record_restored(image);
+        self.progress.lock().record_restored(image, checksum);
         Ok(())
+    }
+
+    fn checksum_at(&self, index: LogIndex) -> Option<u64> {
+        self.progress.lock().checksums.at(index)
+    }
+
+    /// A repair follows. With an older image, the node would again apply the commands that have
+    /// made it diverge.
+    fn settling_request(&self) -> Option<Bytes> {
+        self.progress.lock().sent = None;
+        None
     }
 }

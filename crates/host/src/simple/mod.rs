@@ -1,7 +1,9 @@
 //! Hosts a state machine that has only three methods.
 
+mod agreement;
 mod batch;
 mod checkpoint;
+mod checksums;
 mod error;
 mod image;
 mod machine;
@@ -15,10 +17,6 @@ use crate::directory::{Directory, Kind};
 use crate::host::parse_key;
 use crate::{Builder, Host, HostError};
 use sqlrep_core::IdempotencyKey;
-use sqlrep_transport_tcp::Capabilities;
-
-/// A command is never split, and a larger entry would delay heartbeats.
-const COMMAND_BYTES_MAX: usize = 16 << 20;
 
 impl Builder {
     /// Starts a node with your own state machine. `initial` is the state before the first command,
@@ -32,17 +30,13 @@ impl Builder {
         self,
         initial: S,
     ) -> Result<Host<Replicated<S>>, HostError> {
-        let kind = Kind {
-            mode: "hosted-simple",
-            settings: "{}".to_owned(),
-            engine: (String::new(), 0),
-            capabilities: Capabilities::default(),
-            request_bytes_max: COMMAND_BYTES_MAX,
-        };
         let open = |directory: &Directory| {
             Replicated::open(directory.disk.clone(), initial).map_err(HostError::state)
         };
-        Box::pin(self.start_with(kind, open)).await
+        let mut host = Box::pin(self.start_with(Kind::without_sql("hosted-simple"), open)).await?;
+        let comparisons = agreement::compare_states(host.member.clone(), host.machine.clone());
+        host.tasks.spawn(comparisons);
+        Ok(host)
     }
 }
 
@@ -90,9 +84,14 @@ impl<S: SimpleMachine> Host<Replicated<S>> {
     ///
     /// # Errors
     ///
-    /// Fails if there is no majority, or if this node has failed.
+    /// Fails if there is no majority, if this node has failed, or while its
+    /// [checksum](SimpleMachine::checksum) is in dispute.
     pub async fn read<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, HostError> {
         self.catch_up().await?;
+        // A repair replaces the state, which must then catch up again.
+        if agreement::wait(&self.machine).await? {
+            self.catch_up().await?;
+        }
         Ok(self.machine.read(read).await?)
     }
 }

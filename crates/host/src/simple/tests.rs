@@ -36,6 +36,10 @@ impl SimpleMachine for Tape {
             _ => Ok(()),
         }
     }
+
+    fn checksum(&self) -> Option<u64> {
+        Some(self.0.len() as u64)
+    }
 }
 
 type Machine = Replicated<Tape>;
@@ -118,6 +122,31 @@ fn install(from: &Machine, to: &Machine) -> Result<(), MachineError> {
     sink.complete()?;
     assert_eq!(sink.end(), from.applied());
     to.install(sink)
+}
+
+#[test]
+fn the_adapter_passes_the_conformance_suite() {
+    let disks = [1, 2, 3].map(|seed| Arc::new(SimulatedDisk::new(seed)));
+    let open = |node: usize| {
+        crate::duties::create_subdirectories(&*disks[node]).unwrap();
+        Arc::new(Replicated::open(disks[node].clone(), Tape::default()).unwrap())
+    };
+    // A snapshot has several chunks.
+    let request = |number: u64| number.to_le_bytes().repeat(10_000).into();
+    let read = |machine: &Machine| tape(machine).map(|tape| xxhash_rust::xxh3::xxh3_64(&tape));
+    sqlrep_core::conformance::state_machine(open, request, read);
+}
+
+#[test]
+fn a_repair_gets_the_newest_state_and_its_checksum() {
+    let (leader, _) = with(&[b"a"]);
+    leader.snapshot(SnapshotKind::Newest).unwrap();
+    apply(&leader, 2, b"b");
+    let (diverged, _) = with(&[b"xx", b"yy"]);
+    assert_eq!(leader.settling_request(), None);
+    install(&leader, &diverged).unwrap();
+    let checksums = [1, 2].map(|index| diverged.checksum_at(LogIndex(index)));
+    assert_eq!(checksums, [None, Some(2)]);
 }
 
 #[test]

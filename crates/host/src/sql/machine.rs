@@ -2,10 +2,11 @@
 
 use super::mode::SqlMode;
 use crate::HostError;
-use crate::directory::Directory;
 use sqlrep_core::{
     Applied, AppliedState, Committed, EpochId, Interrupt, MachineError, Mismatch, Retry,
 };
+use sqlrep_disk::Disk;
+use sqlrep_env::Env;
 use sqlrep_replica::{CheckpointPolicy, Mode, ReaderOptions, Readers, Replica, Sink};
 use sqlrep_sql::{Reply, SqlSettings};
 use sqlrep_store::{Options, Store};
@@ -18,9 +19,9 @@ pub struct Sql<M> {
 }
 
 impl<M: SqlMode> Sql<M> {
-    pub(super) fn open(directory: &Directory) -> Result<Self, HostError> {
-        let store = Store::open(Options::new(directory.disk.clone())).map_err(HostError::state)?;
-        let replica = Replica::new(store, directory.env.clone(), CheckpointPolicy::default());
+    pub(super) fn open(disk: Arc<dyn Disk>, env: Env) -> Result<Self, HostError> {
+        let store = Store::open(Options::new(disk)).map_err(HostError::state)?;
+        let replica = Replica::new(store, env, CheckpointPolicy::default());
         // `core` supplies the cluster's settings before the first entry with SQL.
         let settings = SqlSettings::default();
         let mode = M::open_mode(Arc::new(replica), settings.clone())?;

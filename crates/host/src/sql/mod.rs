@@ -1,24 +1,49 @@
 //! Hosts a SQLite database in either mode.
 
+mod export;
 mod machine;
 mod mode;
+#[cfg(test)]
+mod tests;
 
 pub use machine::Sql;
 pub use mode::SqlMode;
 
-use crate::directory::Kind;
+use crate::directory::{Directory, Kind};
 use crate::host::{WAIT_MAX, parse_key};
 use crate::{Builder, Host, HostError, duties, key_expiry};
 use sqlrep_core::{IdempotencyKey, MemberError, WriteError};
+use sqlrep_sql::binding::{Params, bind};
 use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, Rows, Rules, SqlSettings};
 use sqlrep_transport_tcp::Capabilities;
 use tokio::time::Instant;
 
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 
+/// Returns a request for `execute` or `query` with one statement and its parameters, such as
+/// `request("INSERT INTO t VALUES (?, ?)", (7, "Ann"))`.
+///
+/// For a transaction, collect the [`statements`](Request::statements) of several such requests.
+///
+/// # Errors
+///
+/// Fails if `sql` has several statements, if a parameter has no value, or if a value is surplus or
+/// can't be converted.
+pub fn request(sql: &str, params: impl Params) -> Result<Request, HostError> {
+    if sqlrep_lexer::statements(sql).nth(1).is_some() {
+        let what = "the SQL text has more than one statement; bind each of them separately";
+        return Err(HostError::Invalid(what.to_owned()));
+    }
+    let statement = bind(sql, params).map_err(|error| HostError::Invalid(error.to_string()))?;
+    Ok(Request {
+        statements: vec![statement],
+        ..Request::default()
+    })
+}
+
 impl Builder {
-    /// Starts a node with a SQLite database. `M` is `sqlrep_wal_sm::PageMachine` or
-    /// `sqlrep_statement_sm::StatementMachine`, and must be the same for the life of the cluster.
+    /// Starts a node with a SQLite database. `M` is [`PageMachine`](crate::PageMachine) or
+    /// [`StatementMachine`](crate::StatementMachine), and is fixed for the life of the cluster.
     ///
     /// # Errors
     ///
@@ -36,7 +61,8 @@ impl Builder {
             capabilities,
             request_bytes_max: REQUEST_BYTES_MAX,
         };
-        let host = Box::pin(self.start_with(kind, Sql::<M>::open)).await?;
+        let open = |it: &Directory| Sql::<M>::open(it.disk.clone(), it.env.clone());
+        let host = Box::pin(self.start_with(kind, open)).await?;
         let (mode, tcp) = (&host.machine.mode, Some(&host.tcp));
         if let Some(machine) = mode.as_statement() {
             duties::follow_rules(machine, Rules::default(), &host.member, tcp);
@@ -50,8 +76,8 @@ impl Builder {
 impl<M: SqlMode> Host<Sql<M>> {
     /// Executes a request of up to 128 MiB, and returns once a majority has synced it.
     ///
-    /// For parameters, build the request from [`Statement::new`](sqlrep_sql::Statement::new).
-    /// Several statements are atomic if [`Request::transaction`] is set.
+    /// [`request`] binds parameters. Several statements are atomic if [`Request::transaction`] is
+    /// set.
     ///
     /// # Errors
     ///
@@ -62,13 +88,18 @@ impl<M: SqlMode> Host<Sql<M>> {
     }
 
     /// Like [`execute`](Self::execute), but a repetition with the same `key`, through any node,
-    /// returns the first reply and executes nothing. Keys last for a million log entries, or for at
-    /// least five minutes if they [don't fit](Self::set_key_expiry_by_age).
+    /// executes nothing. Keys last for a million log entries, or for at least five minutes if they
+    /// [don't fit](Self::set_key_expiry_by_age).
+    ///
+    /// A repetition returns the first counts of changed rows, row IDs and SQL errors again, up to
+    /// 1 KiB in total. **It never returns rows**, as of RETURNING or SELECT. To read them after a
+    /// retry, store the key in the rows that you write.
     ///
     /// # Errors
     ///
     /// Also returns [`WriteError::KeyReused`] if the key belongs to another request, and
-    /// [`WriteError::ReplyNotKept`] for a repetition whose first reply was too large to keep.
+    /// [`WriteError::ReplyNotKept`] for a repetition whose first reply had rows or was too large.
+    /// That request has been executed once.
     pub async fn execute_once(&self, key: &str, request: Request) -> Result<Reply, HostError> {
         self.execute_keyed(Some(parse_key(key)?), request).await
     }

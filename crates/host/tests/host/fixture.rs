@@ -134,7 +134,7 @@ pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) 
     tokio::time::timeout(WAIT, poll).await.expect(what);
 }
 
-pub(crate) async fn lead<C: Counter>(host: &Host<C>) {
+pub(crate) async fn lead<M: StateMachine>(host: &Host<M>) {
     let (member, node) = (host.member(), Some(host.member().status().node));
     until("the node leads", async || {
         member.transfer(node, WAIT).await.is_ok()

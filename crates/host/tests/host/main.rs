@@ -3,7 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a failure in a helper fails the test")]
 
 mod accidents;
+mod checksums;
 mod fixture;
 mod keys;
 mod mistakes;
+mod recovery;
 mod sql;
+mod transport;

@@ -1,15 +1,15 @@
 //! What a host does for SQL in both modes.
 
 use crate::fixture::{Counter, Site, assert_fails, lead, test_with, until};
-use sqlrep_host::{Sql, SqlMode};
-use sqlrep_sql::{Request, Value};
+use sqlrep_host::{Request, Sql, SqlMode, Value, named_params, request};
 use std::fs;
 
 test_with!(
-    page: sqlrep_wal_sm::PageMachine, statement: sqlrep_statement_sm::StatementMachine
+    page: sqlrep_host::PageMachine, statement: sqlrep_host::StatementMachine
     => [
         settings_reach_a_new_member_and_survive_a_restart,
-        a_query_that_finds_damage_starts_a_repair
+        a_query_that_finds_damage_starts_a_repair,
+        parameters_are_bound_and_a_repetition_returns_no_rows
     ]
 );
 
@@ -77,4 +77,40 @@ async fn a_query_that_finds_damage_starts_a_repair<M: SqlMode>() {
     assert_fails(query().await, "being repaired");
     until("the node is repaired", async || query().await.is_ok()).await;
     assert_eq!(query().await.unwrap().values, [[Value::Integer(1)]]);
+}
+
+async fn parameters_are_bound_and_a_repetition_returns_no_rows<M: SqlMode>() {
+    let site = Site::new(1);
+    let host = site.start::<Sql<M>>(0).await;
+    host.execute(Request::execute("CREATE TABLE t (x, y)"))
+        .await
+        .unwrap();
+    let insert = "INSERT INTO t VALUES (:x, :y)";
+    let named = request(insert, named_params! { ":y": "Ann", ":x": 7 }).unwrap();
+    let first = host.execute_once("named", named.clone()).await.unwrap();
+    let again = host.execute_once("named", named).await.unwrap();
+    for reply in [first, again] {
+        let [sqlrep_host::Outcome::Written(written)] = &reply.outcomes[..] else {
+            panic!("{reply:?}");
+        };
+        assert_eq!((written.last_insert_id, written.rows_affected), (1, 1));
+    }
+    let returning = request("UPDATE t SET x = x + ? RETURNING x", [1]).unwrap();
+    host.execute_once("rows", returning.clone()).await.unwrap();
+    assert_fails(host.execute_once("rows", returning).await, "reply not kept");
+    let select = request("SELECT x FROM t WHERE y = ?", ["Ann"]).unwrap();
+    assert_eq!(
+        host.query(select).await.unwrap().values,
+        [[Value::Integer(8)]]
+    );
+
+    assert_fails(request(insert, (1, 2, 3)), "needs 2, but got 3");
+    assert_fails(
+        request(insert, named_params! { ":x": 7 }),
+        "\":y\" has no value",
+    );
+    assert_fails(
+        request("SELECT ?; SELECT ?", (1, 2)),
+        "more than one statement",
+    );
 }

@@ -5,22 +5,23 @@
 //! `identity` file. If the process is interrupted in between, the next start still succeeds and
 //! reads the ID from the log.
 
-use super::stopped::{StoppedDirectory, wait};
+use super::stopped::{StoppedDirectory, log_error, wait};
 use crate::changes::mark_former_cluster;
 use crate::directory::Identity;
 use crate::machine::last_stamp;
-use crate::{Lineage, Mode, NodeError};
+use crate::{Mode, NodeError};
 use sqlrep_core::{
     ClusterId, ClusterMember, Entry, EntryId, LogIndex, LogStore, NodeId, members_in_metadata,
     members_in_payload,
 };
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::{Env, UnixMillis};
+use sqlrep_host::duties::{append_new_cluster, close_log};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_store::{Options, Store};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 /// The result of recovering a surviving node as a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,11 +81,9 @@ impl StoppedDirectory {
         let peer =
             own.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?;
         mark_former_cluster(disk.clone(), identity.cluster).map_err(NodeError::database)?;
-        let cluster = Lineage(identity.cluster).new_survivor(self.env.entropy.next());
-        let (vote, entries) = sqlrep_core::force_new_cluster(node, peer, cluster, &state);
-        wait(|done| log.save_vote(vote, done))?;
-        wait(|done| log.append(entries, done))?;
-        close(&log);
+        let cluster = append_new_cluster(&log, node, peer, identity.cluster, &*self.env.entropy);
+        let cluster = cluster.map_err(log_error)?;
+        close_log(&log);
         let survivor = Survivor {
             node,
             clusters: [identity.cluster, cluster],
@@ -103,18 +102,9 @@ impl StoppedDirectory {
     pub(super) fn inspect(&self) -> Result<LastKnown, NodeError> {
         let log = self.open_log()?;
         let known = find_last_known(&log, &self.identity, &self.disk);
-        close(&log);
+        close_log(&log);
         known
     }
-}
-
-fn close(log: &RaftLog) {
-    let (sender, closed) = mpsc::channel();
-    log.close(Box::new(move || {
-        // The receiver waits below.
-        sender.send(()).ok();
-    }));
-    closed.recv().ok();
 }
 
 /// Information about the node, as found in its data directory.

@@ -2,12 +2,12 @@
 
 use crate::NodeError;
 use crate::directory::Identity;
-use sqlrep_core::{Done, Entry, LogIndex, LogStore};
+use sqlrep_core::{Done, Entry, LogIndex, LogStore, StorageError};
 use sqlrep_disk::{Disk, OverlayDisk, RealDisk};
 use sqlrep_env::Env;
 use sqlrep_raft_log::{LogIdentity, RaftLog};
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 /// Memory limit of the overlay that absorbs the repairs made while opening the log read-only.
 const OVERLAY_BYTES_MAX: u64 = 1 << 30;
@@ -68,13 +68,11 @@ impl StoppedDirectory {
 
 /// Runs an asynchronous log operation and blocks until it completes.
 pub(super) fn wait<T: Send + 'static>(operation: impl FnOnce(Done<T>)) -> Result<T, NodeError> {
-    let (sender, receiver) = mpsc::channel();
-    operation(Box::new(move |done| {
-        // The receiver waits below.
-        sender.send(done).ok();
-    }));
-    let done = receiver.recv().expect("the log completes every operation");
-    done.map_err(|source| NodeError::Log {
+    sqlrep_host::duties::wait_for_log(operation).map_err(log_error)
+}
+
+pub(super) fn log_error(source: StorageError) -> NodeError {
+    NodeError::Log {
         source: Box::new(source),
-    })
+    }
 }

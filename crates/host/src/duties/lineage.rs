@@ -25,12 +25,16 @@ pub struct Lineage(pub ClusterId);
 
 impl Lineage {
     /// Returns the ID for a new, unrelated cluster.
-    pub(crate) fn new_cluster(random: u64) -> ClusterId {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_cluster(random: u64) -> ClusterId {
         ClusterId((random | NONZERO) & !LEGACY)
     }
 
     /// Returns the ID for a new survivor of this cluster.
-    pub(crate) fn new_survivor(self, random: u64) -> ClusterId {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_survivor(self, random: u64) -> ClusterId {
         let inherited = self.0.0 & (FAMILY | LEGACY);
         let generation = u64::from(self.generation().wrapping_add(1)) << GENERATION_SHIFT;
         ClusterId(inherited | generation | (random & RANDOM) | NONZERO)

@@ -1,0 +1,46 @@
+//! Turns the log of a stopped member into that of a new cluster, whose only member it is.
+//!
+//! The caller then stores the new cluster ID in the `identity` file. If it is interrupted before
+//! that, the next start reads the ID from the log.
+
+use super::lineage::Lineage;
+use sqlrep_core::{ClusterId, Done, LogStore, NodeId, Peer, StorageError};
+use sqlrep_env::Entropy;
+use sqlrep_raft_log::RaftLog;
+use std::sync::mpsc;
+
+/// Appends the entries of a cluster that succeeds `former`, and returns that cluster's ID. Every
+/// entry in the log becomes committed.
+pub fn append_new_cluster(
+    log: &RaftLog,
+    node: NodeId,
+    peer: Peer,
+    former: ClusterId,
+    entropy: &dyn Entropy,
+) -> Result<ClusterId, StorageError> {
+    let cluster = Lineage(former).new_survivor(entropy.next());
+    let (vote, entries) = sqlrep_core::force_new_cluster(node, peer, cluster, &log.state());
+    wait_for_log(|done| log.save_vote(vote, done))?;
+    wait_for_log(|done| log.append(entries, done))?;
+    Ok(cluster)
+}
+
+/// Runs an asynchronous log operation and blocks until it completes.
+pub fn wait_for_log<T: Send + 'static>(operation: impl FnOnce(Done<T>)) -> Result<T, StorageError> {
+    let (sender, receiver) = mpsc::channel();
+    operation(Box::new(move |done| {
+        // The receiver waits below.
+        sender.send(done).ok();
+    }));
+    receiver.recv().expect("the log completes every operation")
+}
+
+/// Closes `log`, and blocks until it has finished with its files.
+pub fn close_log(log: &RaftLog) {
+    let (sender, closed) = mpsc::channel();
+    log.close(Box::new(move || {
+        // The receiver waits below.
+        sender.send(()).ok();
+    }));
+    closed.recv().ok();
+}

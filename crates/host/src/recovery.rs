@@ -1,0 +1,62 @@
+//! Recovery from a permanent loss of the majority.
+
+use crate::directory::Directory;
+use crate::duties::{self, IdentityFile};
+use crate::{Builder, HostError};
+use sqlrep_core::{LogStore, StorageError};
+use sqlrep_disk::RealDisk;
+
+impl Builder {
+    /// Makes this stopped node the only member of a new cluster, which has the node's state. Call
+    /// it once, on one node, after a majority is lost for good. It doesn't start the node.
+    ///
+    /// **Acknowledged writes that this node hadn't received are lost**, and writes in its log whose
+    /// outcome was unknown take effect. Make sure that the other nodes stay stopped. Then start
+    /// this node as usual, and the others with empty directories.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is in use or damaged, or doesn't belong to a member of a cluster.
+    pub async fn recover(self) -> Result<(), HostError> {
+        self.check()?;
+        let invalid = |what: &str| {
+            let path = self.directory.display();
+            HostError::Invalid(format!("failed to recover {path}: {what}"))
+        };
+        // Locking would create a mistyped directory.
+        let identity = IdentityFile::load(&RealDisk::read_only(&self.directory)?)?;
+        match identity {
+            None => return Err(invalid("it is not a data directory")),
+            Some(identity) if !identity.is_hosted() => {
+                return Err(invalid("it belongs to a complete node; use sqlrep recover"));
+            }
+            Some(_) => {}
+        }
+        let directory = Directory::lock(&self.directory).await?;
+        let (disk, env) = (&directory.disk, &directory.env);
+        let identity = IdentityFile::load(&**disk)?.filter(|it| it.cluster.0 != 0);
+        let identity = identity.ok_or_else(|| invalid("the node has never joined a cluster"))?;
+        let options = sqlrep_raft_log::Options::default();
+        let (log, _) = duties::open_log(disk, env, options, &identity, StorageError::clone)?;
+        let before = log.state();
+        if before.vote.is_none() {
+            duties::close_log(&log);
+            return Err(invalid("its log is lost; recover another node"));
+        }
+        let (node, peer) = (identity.node, self.peer(&identity));
+        let cluster = duties::append_new_cluster(&log, node, peer, identity.cluster, &*env.entropy);
+        duties::close_log(&log);
+        let cluster = cluster.map_err(|error| HostError::Log(Box::new(error)))?;
+        tracing::warn!(
+            %cluster,
+            former = %identity.cluster,
+            last_entry = before.last.map(|last| last.index.0),
+            "this node is now the only member of a new cluster"
+        );
+        let identity = IdentityFile {
+            cluster,
+            ..identity
+        };
+        Ok(identity.save(&**disk)?)
+    }
+}

@@ -1,0 +1,83 @@
+//! A lost majority, with each kind of state machine.
+
+use crate::fixture::{Counter, Simple, Site, assert_fails, test_with, until};
+use std::fs;
+use std::time::Duration;
+
+test_with!(
+    page: crate::fixture::Page, statement: crate::fixture::Statement, simple: crate::fixture::Simple
+    => [a_survivor_forms_a_new_cluster_that_only_empty_nodes_can_join]
+);
+
+async fn a_survivor_forms_a_new_cluster_that_only_empty_nodes_can_join<C: Counter>() {
+    let site = Site::new(3);
+    let [a, b, c] = site.start_three::<C>().await;
+    assert_eq!(C::add(&b, "first").await.unwrap(), 1);
+    assert_eq!(C::count(&a).await.unwrap(), 1);
+    let former = a.member().status().cluster;
+    until("the survivor has stored its cluster", async || {
+        let identity = fs::read_to_string(site.directory(0).join("identity")).unwrap();
+        identity.contains(&format!("cluster {former}"))
+    })
+    .await;
+    assert_fails(site.node(0).recover().await, "another process uses");
+    drop(a);
+
+    // The former cluster is still running, and has a longer log.
+    assert_eq!(C::add(&b, "lost").await.unwrap(), 2);
+    assert_eq!(C::add(&b, "lost too").await.unwrap(), 3);
+    site.node(0).recover().await.unwrap();
+    let early = site.start::<C>(0).await;
+    assert_fails(C::add(&early, "split").await, "another cluster");
+    drop((early, b, c));
+    for _restart in 0..2 {
+        let a = site.start::<C>(0).await;
+        assert_eq!(C::add(&a, "second").await.unwrap(), 2);
+        assert_eq!(C::add(&a, "first").await.unwrap(), 1);
+        assert_ne!(a.member().status().cluster, former);
+    }
+
+    let a = site.start::<C>(0).await;
+    assert_eq!(C::count(&a).await.unwrap(), 2);
+    let outdated = site.start::<C>(1).await;
+    let served = outdated.member().catch_up(Duration::from_secs(2)).await;
+    assert!(served.is_err() && a.member().status().members.len() == 1);
+    assert_eq!(C::add(&a, "second").await.unwrap(), 2);
+    drop((a, outdated));
+    for node in [1, 2] {
+        fs::remove_dir_all(site.directory(node)).unwrap();
+    }
+    let [a, b, c] = site.start_three::<C>().await;
+    for host in [&b, &c] {
+        assert_eq!(C::count(host).await.unwrap(), 2);
+    }
+    until("there are three voters", async || {
+        let members = a.member().status().members;
+        members.values().filter(|member| member.voter).count() == 3
+    })
+    .await;
+    a.stop().await.unwrap();
+    assert_eq!(C::add(&c, "third").await.unwrap(), 3);
+}
+
+#[tokio::test]
+async fn only_a_member_with_its_log_can_be_recovered() {
+    let site = Site::new(3);
+    assert!(site.node(0).recover().await.is_err());
+    assert!(!site.directory(0).exists());
+    drop(site.start::<Simple>(0).await);
+    assert_fails(site.node(0).recover().await, "never joined a cluster");
+
+    let alone = Site::new(1);
+    let host = alone.start::<Simple>(0).await;
+    Simple::add(&host, "a").await.unwrap();
+    until("the node has stored its cluster", async || {
+        let identity = fs::read_to_string(alone.directory(0).join("identity")).unwrap();
+        !identity.contains("cluster 0000000000000000")
+    })
+    .await;
+    host.stop().await.unwrap();
+    fs::remove_dir_all(alone.directory(0).join("log")).unwrap();
+    fs::create_dir(alone.directory(0).join("log")).unwrap();
+    assert_fails(alone.node(0).recover().await, "its log is lost");
+}
