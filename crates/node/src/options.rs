@@ -100,6 +100,21 @@ pub struct ContinuousBackup {
     pub prove: Option<Duration>,
 }
 
+impl ContinuousBackup {
+    /// Returns a backup to `store` with the default schedule, whose interval matches Litestream's
+    /// `sync-interval`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(store: Arc<dyn sqlrep_backup::Store>) -> Self {
+        Self {
+            store,
+            interval: Duration::from_secs(1),
+            levels: Levels::default(),
+            prove: Some(Duration::from_secs(24 * 3600)),
+        }
+    }
+}
+
 /// A replacement for the host's disk, network and clock. It is used for simulations, and for
 /// running several nodes in one process without sockets.
 #[derive(Clone)]

@@ -1,14 +1,19 @@
 //! Consistent reads of a local file that another program may be writing.
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
+use sqlrep_service::ByteStream;
 use sqlrep_user_file::{UserFile, is_database};
 use std::fs::{File, Permissions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
+
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Number of pages that one step of a copy reads.
 const STEP_PAGES: i32 = 100_000;
@@ -66,6 +71,42 @@ impl LocalFile {
     #[must_use]
     pub fn file(&self) -> &File {
         &self.file
+    }
+
+    /// Returns the content as a stream, which must be read within a tokio runtime.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_stream(self) -> Box<dyn ByteStream> {
+        Box::new(FileChunks(Some(self)))
+    }
+}
+
+/// Reads a file in chunks on the blocking thread pool. Holds `None` after the end of the file.
+struct FileChunks(Option<LocalFile>);
+
+#[async_trait]
+impl ByteStream for FileChunks {
+    async fn next(&mut self) -> Result<Option<Bytes>, String> {
+        let Some(local) = self.0.take() else {
+            return Ok(None);
+        };
+        let read = tokio::task::spawn_blocking(move || {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            let read = local.file().read(&mut chunk);
+            read.map(|bytes| {
+                chunk.truncate(bytes);
+                (local, chunk)
+            })
+        });
+        let (local, chunk) = read
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())?;
+        if chunk.is_empty() {
+            return Ok(None);
+        }
+        self.0 = Some(local);
+        Ok(Some(chunk.into()))
     }
 }
 

@@ -45,6 +45,10 @@ pub struct Mount {
 }
 
 impl Mount {
+    /// The `working_timeout` of `sqlrep node` and of the crate `sqlrep`.
+    #[doc(hidden)]
+    pub const WORKING_TIMEOUT: Duration = Duration::from_secs(600);
+
     /// Returns a writable mount with the default options.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The name of the built-in protocol.
 pub(crate) const HTTP: &str = "http";
@@ -52,6 +53,9 @@ pub struct ServerOptions {
     pub node: NodeOptions,
     /// The `host:port` on which the HTTP API listens. Default: a free port on 127.0.0.1.
     pub http_address: String,
+    /// Whether the HTTP API listens at all. Default: true.
+    #[doc(hidden)]
+    pub serves_http: bool,
     /// The limits, TLS configuration and users of the HTTP API. Registered protocols get the same
     /// TLS configuration, users and connection limit.
     pub http: sqlrep_http_api::Options,
@@ -110,6 +114,9 @@ pub struct ServerOptions {
     /// The socket on which systemd expects to learn that the server has started.
     #[doc(hidden)]
     pub notify_socket: Option<std::ffi::OsString>,
+    /// Ends a start that still waits for other nodes or for the seed, once its sender is dropped.
+    #[doc(hidden)]
+    pub cancels_start: Option<watch::Receiver<()>>,
     pub(crate) memory: Option<MemoryLimit>,
     pub(crate) protocols: Vec<Registration>,
 }
@@ -122,6 +129,7 @@ impl ServerOptions {
         Self {
             node: NodeOptions::new(directory),
             http_address: "127.0.0.1:0".to_owned(),
+            serves_http: true,
             http: sqlrep_http_api::Options::default(),
             browser_hosts: Vec::new(),
             database_domain: None,
@@ -142,6 +150,7 @@ impl ServerOptions {
             leave_on_stop: false,
             stop_on_signal: false,
             notify_socket: None,
+            cancels_start: None,
             memory: None,
             protocols: Vec::new(),
         }

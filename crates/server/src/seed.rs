@@ -11,7 +11,6 @@ use crate::seed_backup::restore_default;
 use crate::seed_configuration;
 use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
-use bytes::Bytes;
 use sqlrep_backup::configuration::Configuration;
 use sqlrep_backup::databases::Manifest;
 use sqlrep_backup::{
@@ -24,47 +23,16 @@ use sqlrep_node::initial_data::{InitialDataError, Source, SourceError};
 use sqlrep_service::ByteStream;
 use std::convert::Infallible;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::NamedTempFile;
-
-const CHUNK_BYTES: usize = 1 << 20;
 
 /// The name from which the temporary file of a restore is derived.
 const RESTORED: &str = "restored.db";
 
 /// Interval between log messages about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Reads a file in chunks on the blocking thread pool. Holds `None` after the end of the file.
-struct FileChunks(Option<LocalFile>);
-
-#[async_trait]
-impl ByteStream for FileChunks {
-    async fn next(&mut self) -> Result<Option<Bytes>, String> {
-        let Some(local) = self.0.take() else {
-            return Ok(None);
-        };
-        let read = tokio::task::spawn_blocking(move || {
-            let mut chunk = vec![0; CHUNK_BYTES];
-            let read = local.file().read(&mut chunk);
-            read.map(|bytes| {
-                chunk.truncate(bytes);
-                (local, chunk)
-            })
-        });
-        let (local, chunk) = read
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())?;
-        if chunk.is_empty() {
-            return Ok(None);
-        }
-        self.0 = Some(local);
-        Ok(Some(chunk.into()))
-    }
-}
 
 /// A seed that is available as a local file. A downloaded file is deleted when this is dropped.
 enum Fetched<'a> {
@@ -244,7 +212,7 @@ impl Source for SeedSource<'_> {
         admit_seed(self.node, self.options, self.origin)?;
         let path = fetched.path().to_owned();
         let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
-        Ok(Some(Box::new(FileChunks(Some(opened.await??)))))
+        Ok(Some(opened.await??.into_stream()))
     }
 
     fn named_databases(&self) -> Option<(&dyn Store, &Manifest)> {

@@ -20,18 +20,19 @@ use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
 use crate::{maintenance, rqlite_data, seed, seed_configuration, succession, systemd, webhook};
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use sqlrep_http_api::Api;
 use sqlrep_node::{Mode, Node, NodeError};
 use sqlrep_service::Listener;
 use sqlrep_webhook::Delivery;
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 /// Maximum time that a shutdown waits for queued writes, and then for requests in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,7 +73,7 @@ pub fn run<E: From<ServerError>>(
 /// A running server. [`run`] passes it to the application.
 pub struct Server {
     node: Node,
-    http: sqlrep_http_api::Server,
+    http: Option<sqlrep_http_api::Server>,
     protocols: Vec<Listener>,
     addresses: BTreeMap<&'static str, SocketAddr>,
     clients: Handle,
@@ -89,7 +90,8 @@ impl Server {
     /// Returns the address on which the HTTP API listens.
     #[must_use]
     pub fn http_address(&self) -> SocketAddr {
-        self.http.local_addr()
+        let none = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        self.http.as_ref().map_or(none, |http| http.local_addr())
     }
 
     /// Returns the address on which the protocol with this name listens, if it is registered.
@@ -128,10 +130,11 @@ impl Server {
         access.browser_hosts.clone_from(&options.browser_hosts);
         access.database_domain.clone_from(&options.database_domain);
         access.jwt_keys.clone_from(&options.jwt_keys);
+        let start_http = |socket| sqlrep_http_api::Server::start_with_access(socket, api, &access);
         Self {
             webhook: webhook::start(&node, options),
             node,
-            http: sqlrep_http_api::Server::start_with_access(sockets.http, api, &access),
+            http: sockets.http.map(start_http),
             protocols,
             addresses: sockets.addresses,
             clients: clients.clone(),
@@ -147,8 +150,8 @@ impl Server {
             }
         };
         let export = async {
-            if let Some(exporter) = &options.metrics_exporter {
-                exporter.run(&self.node, &self.http).await;
+            if let (Some(exporter), Some(http)) = (&options.metrics_exporter, &self.http) {
+                exporter.run(&self.node, http).await;
             }
         };
         let watch_leader = async {
@@ -179,7 +182,9 @@ impl Server {
     }
 
     async fn shut_down(self, leave: bool, options: &ServerOptions) -> Result<(), ServerError> {
-        self.http.end_queue(DRAIN_TIMEOUT).await;
+        if let Some(http) = &self.http {
+            http.end_queue(DRAIN_TIMEOUT).await;
+        }
         // The next leader must know what has been delivered before it takes over.
         if let Some(delivery) = self.webhook {
             delivery.stop().await;
@@ -192,7 +197,8 @@ impl Server {
         Box::pin(self.node.retire()).await;
         let protocols = self.protocols.into_iter();
         let protocols = join_all(protocols.map(|protocol| protocol.stop(DRAIN_TIMEOUT)));
-        tokio::join!(self.http.stop(DRAIN_TIMEOUT), protocols);
+        let http = OptionFuture::from(self.http.map(|http| http.stop(DRAIN_TIMEOUT)));
+        tokio::join!(http, protocols);
         // The node stops last, so that no request reads its files after it has released the data
         // directory.
         Box::pin(succession::stop(self.node, options)).await
@@ -213,6 +219,7 @@ async fn serve<E: From<ServerError>>(
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
+    let mut canceled = options.cancels_start.take();
     let start = async {
         seed_configuration::adopt_fixed_settings(&mut options).await;
         let import = rqlite_data::prepare(&mut options).await?;
@@ -223,6 +230,7 @@ async fn serve<E: From<ServerError>>(
         biased;
         started = Box::pin(start) => started?,
         () = wait_for_signal(&mut signals) => return Ok(()),
+        () = wait_for_drop(&mut canceled) => return Ok(()),
     };
     maintenance::register_tasks(&node, &options);
     // Health checks are served from here on, while requests for the database wait.
@@ -248,6 +256,7 @@ async fn serve<E: From<ServerError>>(
         loaded = Box::pin(load) => Some(loaded),
         never = &mut notify => match never {},
         () = wait_for_signal(&mut signals) => None,
+        () = wait_for_drop(&mut canceled) => None,
         failure = node.failed() => return Err(ServerError::Failure(failure).into()),
     };
     let mode = mode_to_adopt(node, &options).filter(|_| loaded.is_some());
@@ -260,8 +269,8 @@ async fn serve<E: From<ServerError>>(
     mounts.serve(node, clients)?;
     // The node may still reject its own cluster and exit, so it must not acknowledge writes yet.
     node.initial_data().hold_clients(mounts.are_waiting());
-    let (http, raft) = (&options.http_address, node.raft_address());
-    tracing::info!(node = %node.id(), %http, raft, "serving");
+    let http = (options.serves_http).then(|| tracing::field::display(&options.http_address));
+    tracing::info!(node = %node.id(), http, raft = node.raft_address(), "serving");
     let result = tokio::select! {
         result = application(&server) => result,
         never = notify => match never {},
@@ -297,7 +306,7 @@ fn reset_for(mode: Mode, options: &ServerOptions) -> ServerError {
 
 /// The bound sockets of all client protocols.
 struct Sockets {
-    http: TcpListener,
+    http: Option<TcpListener>,
     /// The sockets of the registered protocols, in the order of registration.
     protocols: Vec<TcpListener>,
     /// The bound address of each registered protocol, by name.
@@ -307,9 +316,13 @@ struct Sockets {
 impl Sockets {
     /// Binds all sockets, and fills in the advertised addresses that `options` leaves unset.
     async fn bind(options: &mut ServerOptions, clients: &Handle) -> Result<Self, ServerError> {
-        let (http, bound) = bind(clients, HTTP, &options.http_address).await?;
-        if options.node.http_advertised.is_empty() {
-            options.node.http_advertised = bound.to_string();
+        let mut http = None;
+        if options.serves_http {
+            let (socket, bound) = bind(clients, HTTP, &options.http_address).await?;
+            if options.node.http_advertised.is_empty() {
+                options.node.http_advertised = bound.to_string();
+            }
+            http = Some(socket);
         }
         let (mut protocols, mut addresses) = (Vec::new(), BTreeMap::new());
         for registration in &options.protocols {
@@ -369,6 +382,14 @@ async fn start_node(
 async fn wait_for_signal(signals: &mut Option<Signals>) {
     match signals {
         Some(signals) => signals.stop().await,
+        None => pending().await,
+    }
+}
+
+/// Waits until the sender of `receiver` is dropped. Never returns if there is none.
+async fn wait_for_drop(receiver: &mut Option<watch::Receiver<()>>) {
+    match receiver {
+        Some(receiver) => while receiver.changed().await.is_ok() {},
         None => pending().await,
     }
 }

@@ -5,10 +5,11 @@ use crate::error::{Error, Result};
 use crate::net::Sockets;
 use crate::node::Node;
 use crate::node_thread::NodeThread;
-use crate::types::{ToSql, ValueRef, convert};
+use crate::types::{ToSql, ValueRef};
 use sqlrep_access::{Identity, Trust};
 use sqlrep_core::NodeId;
 use sqlrep_node::{LinkTls, NodeOptions, OwnSockets};
+use sqlrep_sql::binding::convert;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -33,6 +34,8 @@ pub struct Builder {
     tls: Option<(Identity, Trust)>,
     #[cfg(feature = "server")]
     clients: crate::server::ClientOptions,
+    #[cfg(feature = "server")]
+    data: crate::server::DataOptions,
 }
 
 impl Node {
@@ -46,6 +49,8 @@ impl Node {
             tls: None,
             #[cfg(feature = "server")]
             clients: crate::server::ClientOptions::default(),
+            #[cfg(feature = "server")]
+            data: crate::server::DataOptions::default(),
         }
     }
 }
@@ -163,7 +168,8 @@ impl Builder {
     }
 
     /// Opens the data directory and the ports, or fails with [`Error::Node`]. This doesn't wait for
-    /// other nodes: the first statement or [`Node::ready`] does.
+    /// other nodes: the first statement or [`Node::ready`] does. Only a new node with `init_from`
+    /// or `restore_from` waits here, without a time limit, until its cluster has the data.
     pub fn start(self) -> Pending<'static, Node> {
         Box::pin(Node::spawn(move |host| self.run(host)))
     }
@@ -194,8 +200,8 @@ impl Builder {
             self.options.tls = Some(LinkTls::mutual(own, trust).map_err(Error::node)?);
         }
         #[cfg(feature = "server")]
-        if self.clients != crate::server::ClientOptions::default() {
-            return crate::server::run(host, self.options, self.clients);
+        if self.clients != Default::default() || self.data != Default::default() {
+            return crate::server::run(host, self.options, self.clients, self.data);
         }
         host.run_node(self.options)
     }
@@ -204,6 +210,43 @@ impl Builder {
 /// These methods require the feature `server`.
 #[cfg(feature = "server")]
 impl Builder {
+    /// Lets rusqlite, sqlx and Diesel open the default database at `path`, as if it were a local
+    /// file. Open it once [`Node::ready`] has returned. It requires page mode.
+    ///
+    /// The node creates the directory of `path`, a small marker file at `path`, and a socket next
+    /// to it. Keep them outside the data directory. When it starts, it also registers a default VFS
+    /// with the process's SQLite, which passes all other files on to the previous one.
+    ///
+    /// As in WAL mode, a transaction that reads before it writes should use BEGIN IMMEDIATE. A
+    /// transaction waits for a failover by itself, so it blocks its thread like slow disk I/O.
+    pub fn mount(mut self, path: impl Into<PathBuf>) -> Self {
+        self.data.mounts.push(path.into());
+        self
+    }
+
+    /// Backs up the cluster continuously to a URL such as `s3://bucket/path`, or to a directory
+    /// that all nodes share, like `sqlrep node --backup`. Every node needs the same destination.
+    /// Credentials come from the same environment variables as for that command.
+    pub fn backup(mut self, url: impl Into<String>) -> Self {
+        self.data.backup = Some(url.into());
+        self
+    }
+
+    /// Gives a new cluster the newest state of a continuous backup. A cluster that has data ignores
+    /// it. If `url` is also the [`backup`](Self::backup), it may still be empty, so the same code
+    /// serves the first start, a restart and a restore.
+    pub fn restore_from(mut self, url: impl Into<String>) -> Self {
+        self.data.restore_from = Some(url.into());
+        self
+    }
+
+    /// Gives a new cluster the contents of a SQLite file or a SQL script. A cluster that has data
+    /// ignores it. If `file` is also the [`mount`](Self::mount), it is renamed to make room.
+    pub fn init_from(mut self, file: impl Into<PathBuf>) -> Self {
+        self.data.init_from = Some(file.into());
+        self
+    }
+
     /// Serves the HTTP API, the web console and libSQL's drivers on this `host:port`. The other
     /// options for clients require it.
     pub fn http_address(mut self, address: impl Into<String>) -> Self {

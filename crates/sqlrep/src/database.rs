@@ -1,10 +1,10 @@
 //! The handle through which an application runs SQL.
 
+use crate::Params;
 use crate::Pending;
 use crate::backend::{Backend, Lifecycle, wait_for_end};
 use crate::error::{Error, Result};
 use crate::named::Named;
-use crate::params::Params;
 use crate::restrictions::is_select;
 use crate::row::{self, Extract, Row};
 use crate::session::{Session, Settings, Work};
@@ -54,7 +54,7 @@ pub enum ReadLevel {
 pub struct Database {
     node: Lifecycle,
     named: Arc<Named>,
-    settings: Settings,
+    pub(crate) settings: Settings,
 }
 
 impl Database {
@@ -96,7 +96,23 @@ impl Database {
     /// Runs one statement that returns no rows. Returns the number of rows that it inserted,
     /// updated or deleted.
     pub fn execute(&self, sql: &str, params: impl Params) -> Pending<'static, usize> {
-        self.call(Work::execute(sql, params.into_list()), row::CHANGES)
+        self.call(Work::execute(sql, params), row::CHANGES)
+    }
+
+    /// Like [`execute`](Self::execute) for an INSERT, UPDATE or DELETE, but a repetition with the
+    /// same `key`, through any node, executes nothing and returns the first result. You can
+    /// therefore repeat the call after [`Error::UnknownOutcome`], or after a crash of the process.
+    ///
+    /// A key has 1 to 64 printable ASCII characters, and lasts for a million log entries, or for at
+    /// least five minutes if the keys exceed their memory. The call fails with [`Error::Rejected`]
+    /// if the key belongs to another statement or to other parameters.
+    pub fn execute_once(
+        &self,
+        key: &str,
+        sql: &str,
+        params: impl Params,
+    ) -> Pending<'static, usize> {
+        self.call(Work::once(key, sql, params), row::CHANGES)
     }
 
     /// Runs several statements without parameters, such as a schema, and stops at the first error.
@@ -107,18 +123,18 @@ impl Database {
 
     /// Runs one statement, which may be a write with RETURNING, and returns all its rows.
     pub fn query(&self, sql: &str, params: impl Params) -> Pending<'static, Vec<Row>> {
-        self.call(Work::query(sql, params.into_list()), row::ALL)
+        self.call(Work::query(sql, params), row::ALL)
     }
 
     /// Like [`query`](Self::query), but returns the first row or [`Error::NoRows`]. The statement
     /// runs to its end, so give it a LIMIT if it can have many rows.
     pub fn query_row(&self, sql: &str, params: impl Params) -> Pending<'static, Row> {
-        self.call(Work::query(sql, params.into_list()), row::FIRST)
+        self.call(Work::query(sql, params), row::FIRST)
     }
 
     /// Like [`query_row`](Self::query_row), but returns `None` if there is no row.
     pub fn query_opt(&self, sql: &str, params: impl Params) -> Pending<'static, Option<Row>> {
-        self.call(Work::query(sql, params.into_list()), row::OPTIONAL)
+        self.call(Work::query(sql, params), row::OPTIONAL)
     }
 
     /// Runs `body`, written as `async |tx| { … }`, in a serializable transaction. The transaction
@@ -177,11 +193,11 @@ impl Database {
         }
     }
 
-    fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.named.name
     }
 
-    fn backend(&self) -> Result<Arc<Backend>> {
+    pub(crate) fn backend(&self) -> Result<Arc<Backend>> {
         // A write would wait for the transaction that awaits it, and a read would miss its changes.
         let is_same = |it: &Self| it.node.same_channel(&self.node) && it.name() == self.name();
         if IN_TRANSACTION.try_with(|open| open.iter().any(is_same)) == Ok(true) {

@@ -53,6 +53,9 @@ pub enum Error {
         /// The reason why the batch stopped.
         cause: String,
     },
+    /// The file of an export or a load can't be used. The database is unchanged.
+    #[error("{0}")]
+    File(String),
     /// The [`Node`](crate::Node) was shut down or dropped. The call had no effect.
     #[error("the node was shut down or dropped")]
     Stopped,

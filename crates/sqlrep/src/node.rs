@@ -36,7 +36,9 @@ impl Node {
         let (publish, lifecycle) = watch::channel(Err(Error::Stopped));
         let (started, endpoints) = oneshot::channel();
         let (stopped, stop) = oneshot::channel();
+        let (_waiting, starting) = watch::channel(());
         let mut host = NodeThread {
+            starting,
             lifecycle: publish,
             started: Some(started),
             stop: stopped,

@@ -35,6 +35,9 @@ pub(crate) struct NodeThread {
     pub(crate) started: Option<oneshot::Sender<Endpoints>>,
     /// Closed to request a shutdown.
     pub(crate) stop: oneshot::Sender<()>,
+    /// Closed once the application no longer waits for the start.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "no initial data"))]
+    pub(crate) starting: watch::Receiver<()>,
 }
 
 fn describe(failure: &Failure) -> String {

@@ -1,11 +1,14 @@
-//! A node that also serves clients.
+//! A node that also serves clients or mounts, or that has a backup or initial data.
 
 use crate::error::{Error, Result};
 use crate::node::Node;
 use crate::node_thread::{Endpoints, NodeThread};
 use sqlrep_access::{Acceptor, Identity, Tls, Users};
-use sqlrep_env::Env;
-use sqlrep_server::{Dqlite, NodeOptions, Protocol, ServerError, ServerOptions};
+use sqlrep_backup::{BackupError, Destination};
+use sqlrep_env::{Env, Lock};
+use sqlrep_node::ContinuousBackup;
+use sqlrep_server::{Dqlite, Mount, NodeOptions, Protocol, Seed, ServerError, ServerOptions};
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,31 +37,122 @@ impl Node {
     }
 }
 
+impl ClientOptions {
+    fn configure(self, options: &mut ServerOptions) -> Result<()> {
+        options.serves_http = self != Self::default();
+        if !options.serves_http {
+            return Ok(());
+        }
+        options.node.http_advertised = self.advertised.unwrap_or_default();
+        let missing = || Error::node("the options for clients require http_address");
+        options.http_address = self.http.ok_or_else(missing)?;
+        if let Some(address) = self.dqlite {
+            options.register(Dqlite, address);
+        }
+        if let Some(own) = self.tls {
+            let acceptor = Arc::new(Acceptor::new(own, None).map_err(Error::node)?);
+            options.http.tls = Some(Tls {
+                acceptor,
+                plain_too: false,
+            });
+        }
+        if let Some(path) = self.users {
+            let users = Users::read(&path, &*Env::real().entropy).map_err(Error::node)?;
+            options.http.users = Some(Arc::new(users));
+        }
+        Ok(())
+    }
+}
+
+/// Where the data comes from, and where else it appears.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct DataOptions {
+    pub(crate) mounts: Vec<PathBuf>,
+    pub(crate) backup: Option<String>,
+    pub(crate) restore_from: Option<String>,
+    pub(crate) init_from: Option<PathBuf>,
+}
+
+/// A URL may contain a password.
+impl fmt::Debug for DataOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DataOptions")
+            .field("mounts", &self.mounts)
+            .finish_non_exhaustive()
+    }
+}
+
+impl DataOptions {
+    fn configure(self, options: &mut ServerOptions) -> Result<()> {
+        if let Some(url) = &self.backup {
+            let store = parse_url(url).and_then(|destination| destination.open());
+            let store = store.map_err(|error| Error::Node(format!("backup: {error}")))?;
+            options.node.backup = Some(ContinuousBackup::new(store));
+        }
+        options.seed = self.seed()?;
+        for path in self.mounts {
+            options.mounts.push(prepare_mount(path)?);
+        }
+        Ok(())
+    }
+
+    fn seed(&self) -> Result<Option<Seed>> {
+        let Some(url) = &self.restore_from else {
+            return Ok(self.init_from.clone().map(Seed::File));
+        };
+        if self.init_from.is_some() {
+            return Err(Error::node(
+                "init_from and restore_from are mutually exclusive",
+            ));
+        }
+        let source =
+            parse_url(url).map_err(|error| Error::Node(format!("restore_from: {error}")))?;
+        Ok(Some(Seed::Backup {
+            source: Box::new(source),
+            may_be_empty: self.backup == self.restore_from,
+        }))
+    }
+}
+
+fn parse_url(url: &str) -> Result<Destination, BackupError> {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    Destination::parse(url, &variable)
+}
+
+/// Creates the directory of a mount, and lets this process's SQLite open mounts.
+fn prepare_mount(path: PathBuf) -> Result<Mount> {
+    // Two nodes that start at once would otherwise both register the VFS.
+    static REGISTRATION: Lock<()> = Lock::new(());
+    let failed = |cause: &dyn fmt::Display| {
+        Error::Node(format!("failed to mount {}: {cause}", path.display()))
+    };
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory).map_err(|error| failed(&error))?;
+    }
+    let _registration = REGISTRATION.lock();
+    sqlrep_extension::register().map_err(|error| failed(&error))?;
+    let mut mount = Mount::new(path);
+    mount.working_timeout = Mount::WORKING_TIMEOUT;
+    Ok(mount)
+}
+
 /// Runs a server, and blocks until it has stopped.
-pub(crate) fn run(host: &mut NodeThread, node: NodeOptions, clients: ClientOptions) -> Result<()> {
+pub(crate) fn run(
+    host: &mut NodeThread,
+    node: NodeOptions,
+    clients: ClientOptions,
+    data: DataOptions,
+) -> Result<()> {
     let mut options = ServerOptions::new(&node.directory);
     options.peers_are_authenticated = node.tls.is_some();
     options.node = node;
-    options.node.http_advertised = clients.advertised.unwrap_or_default();
-    let missing = || Error::node("the options for clients require http_address");
-    options.http_address = clients.http.ok_or_else(missing)?;
-    if let Some(address) = clients.dqlite {
-        options.register(Dqlite, address);
-    }
-    if let Some(own) = clients.tls {
-        let acceptor = Arc::new(Acceptor::new(own, None).map_err(Error::node)?);
-        options.http.tls = Some(Tls {
-            acceptor,
-            plain_too: false,
-        });
-    }
-    if let Some(path) = clients.users {
-        let users = Users::read(&path, &*Env::real().entropy).map_err(Error::node)?;
-        options.http.users = Some(Arc::new(users));
-    }
+    options.cancels_start = Some(host.starting.clone());
+    clients.configure(&mut options)?;
+    data.configure(&mut options)?;
+    let serves_http = options.serves_http;
     let result = sqlrep_server::run::<ServerError>(options, async |server| {
         let endpoints = Endpoints {
-            http: Some(server.http_address()),
+            http: serves_http.then(|| server.http_address()),
             dqlite: server.protocol_address(Dqlite.name()),
             ..Endpoints::default()
         };

@@ -3,23 +3,25 @@
 use crate::backend::{Backend, Stage};
 use crate::error::{Error, Result};
 use crate::named::Named;
-use crate::params::ParamList;
 use crate::restrictions::{self, History, is_select};
 use sqlrep_connection::{Connection, ConnectionError, Options, Output, Rows, State};
-use sqlrep_core::{ReadLevel, WriteError};
+use sqlrep_core::{IdempotencyKey, ReadLevel, WriteError};
 use sqlrep_lexer::{StatementKind, statements};
 use sqlrep_sql::Statement;
+use sqlrep_sql::binding::{BindError, Params, bind};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The SQL of one call.
 pub(crate) enum Work {
     One(Statement),
+    /// A write outside a transaction, with the application's idempotency key.
+    Once(Statement, IdempotencyKey),
     Batch(String),
 }
 
 impl Work {
-    fn statement(sql: &str, params: ParamList) -> Result<Statement> {
+    fn statement(sql: &str, params: impl Params) -> Result<Statement> {
         let sql = sqlrep_connection::single_statement(sql).map_err(|error| match error {
             ConnectionError::ManyStatements => {
                 Error::misuse("the SQL text has more than one statement; use execute_batch")
@@ -27,20 +29,39 @@ impl Work {
             error => Error::Misuse(error.to_string()),
         })?;
         restrictions::check_pragmas(sql)?;
-        params.bind(sql)
+        bind(sql, params).map_err(|error| match error {
+            BindError::Mismatch(message) => Error::Misuse(message),
+            BindError::Conversion(message) => Error::Conversion(message),
+        })
     }
 
-    pub(crate) fn query(sql: &str, params: ParamList) -> Result<Self> {
+    pub(crate) fn query(sql: &str, params: impl Params) -> Result<Self> {
         Ok(Self::One(Self::statement(sql, params)?.with_text_bytes()))
     }
 
-    pub(crate) fn execute(sql: &str, params: ParamList) -> Result<Self> {
+    fn without_rows(sql: &str, params: impl Params) -> Result<Statement> {
         if restrictions::kind(sql).changes_rows() && restrictions::has_keyword(sql, "RETURNING") {
             return Err(Error::misuse(
                 "not executed: RETURNING requires query or query_row",
             ));
         }
-        Self::statement(sql, params).map(Self::One)
+        Self::statement(sql, params)
+    }
+
+    pub(crate) fn execute(sql: &str, params: impl Params) -> Result<Self> {
+        Self::without_rows(sql, params).map(Self::One)
+    }
+
+    pub(crate) fn once(key: &str, sql: &str, params: impl Params) -> Result<Self> {
+        let key = IdempotencyKey::new(key).map_err(|error| Error::Misuse(error.to_string()))?;
+        let statement = Self::without_rows(sql, params)?;
+        // Any other statement may be compiled first, and then fail without a look at its key.
+        if !restrictions::kind(&statement.sql).changes_rows() {
+            return Err(Error::misuse(
+                "execute_once requires an INSERT, UPDATE or DELETE",
+            ));
+        }
+        Ok(Self::Once(statement, key))
     }
 
     pub(crate) fn batch(sql: &str) -> Result<Self> {
@@ -50,7 +71,7 @@ impl Work {
 
     pub(crate) fn sql(&self) -> &str {
         match self {
-            Self::One(statement) => &statement.sql,
+            Self::One(statement) | Self::Once(statement, _) => &statement.sql,
             Self::Batch(sql) => sql,
         }
     }
@@ -125,6 +146,10 @@ impl<'a> Session<'a> {
             Work::One(statement) => {
                 self.history.admit(&statement.sql, self.is_autocommit())?;
                 self.send(&statement).await
+            }
+            Work::Once(statement, key) => {
+                self.history.admit(&statement.sql, self.is_autocommit())?;
+                self.send_with_key(&statement, Some(key)).await
             }
             Work::Batch(sql) => self.run_batch(&sql).await.map(|()| Output::default()),
         }
@@ -207,6 +232,14 @@ impl<'a> Session<'a> {
 
     /// Runs a statement. Outside a transaction, it is retried while that is safe.
     pub(crate) async fn send(&mut self, statement: &Statement) -> Result<Output> {
+        self.send_with_key(statement, None).await
+    }
+
+    async fn send_with_key(
+        &mut self,
+        statement: &Statement,
+        key: Option<IdempotencyKey>,
+    ) -> Result<Output> {
         let deadline = Instant::now() + self.settings.timeout;
         if !self.is_autocommit() {
             return self.attempt(statement, self.settings.level, deadline).await;
@@ -219,9 +252,10 @@ impl<'a> Session<'a> {
         self.backend.wait_for(stage, deadline).await?;
         let mut failures = 0;
         loop {
-            self.connection.options_mut().write_key = (stage == Stage::CaughtUp)
-                .then(|| self.backend.write_key())
-                .flatten();
+            self.connection.options_mut().write_key = match stage {
+                Stage::CaughtUp => key.clone().or_else(|| self.backend.write_key()),
+                _ => None,
+            };
             match self.attempt(statement, level, deadline).await {
                 Ok(output) => return Ok(output),
                 Err(error) => self.backend.back_off(error, failures, deadline).await?,

@@ -1,8 +1,8 @@
 //! The application's side of a transaction.
 
+use crate::Params;
 use crate::Pending;
 use crate::error::{Error, Result};
-use crate::params::Params;
 use crate::restrictions::check_in_transaction;
 use crate::row::{self, Extract, Row};
 use crate::session::Work;
@@ -26,7 +26,7 @@ pub struct Transaction {
 impl Transaction {
     /// Like [`Database::execute`](crate::Database::execute), within the transaction.
     pub fn execute(&self, sql: &str, params: impl Params) -> Pending<'_, usize> {
-        self.call(Work::execute(sql, params.into_list()), row::CHANGES)
+        self.call(Work::execute(sql, params), row::CHANGES)
     }
 
     /// Like [`Database::execute_batch`](crate::Database::execute_batch), within the transaction.
@@ -36,17 +36,17 @@ impl Transaction {
 
     /// Like [`Database::query`](crate::Database::query), within the transaction.
     pub fn query(&self, sql: &str, params: impl Params) -> Pending<'_, Vec<Row>> {
-        self.call(Work::query(sql, params.into_list()), row::ALL)
+        self.call(Work::query(sql, params), row::ALL)
     }
 
     /// Like [`Database::query_row`](crate::Database::query_row), within the transaction.
     pub fn query_row(&self, sql: &str, params: impl Params) -> Pending<'_, Row> {
-        self.call(Work::query(sql, params.into_list()), row::FIRST)
+        self.call(Work::query(sql, params), row::FIRST)
     }
 
     /// Like [`Database::query_opt`](crate::Database::query_opt), within the transaction.
     pub fn query_opt(&self, sql: &str, params: impl Params) -> Pending<'_, Option<Row>> {
-        self.call(Work::query(sql, params.into_list()), row::OPTIONAL)
+        self.call(Work::query(sql, params), row::OPTIONAL)
     }
 
     fn call<T: 'static>(&self, work: Result<Work>, extract: Extract<T>) -> Pending<'_, T> {

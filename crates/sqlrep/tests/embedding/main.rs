@@ -4,7 +4,10 @@
 mod cluster;
 mod databases;
 mod differential;
+mod files;
+mod keys;
 mod lifecycle;
+mod mount;
 mod transactions;
 
 use sqlrep::{Builder, Database, Error, Mode, Node};

@@ -5,13 +5,6 @@ use crate::commands::backups::variable;
 use sqlrep_backup::{BackupError, BackupKey, Destination, Levels, Owner};
 use sqlrep_node::ContinuousBackup;
 use sqlrep_server::{AutoBackup, AutoRestore, Seed, ServerOptions};
-use std::time::Duration;
-
-/// The default of `--backup-interval`. It matches the default of Litestream's `sync-interval`.
-const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The default of `--backup-proof-interval`.
-const DEFAULT_VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn configure(
     arguments: &NodeArguments,
@@ -59,14 +52,15 @@ fn continuous_backup(
         return Ok(None);
     };
     let store = parse_url(url).and_then(|destination| destination.with_key(key).open());
-    let (interval, verify) = (arguments.backup_interval, arguments.backup_proof_interval);
-    let verify = verify.map_or(DEFAULT_VERIFY_INTERVAL, |period| period.0);
-    Ok(Some(ContinuousBackup {
-        store: store.map_err(|error| format!("--backup: {error}"))?,
-        interval: interval.map_or(DEFAULT_INTERVAL, |delay| delay.0),
-        levels,
-        prove: (!verify.is_zero()).then_some(verify),
-    }))
+    let mut backup = ContinuousBackup::new(store.map_err(|error| format!("--backup: {error}"))?);
+    backup.levels = levels;
+    if let Some(interval) = arguments.backup_interval {
+        backup.interval = interval.0;
+    }
+    if let Some(period) = arguments.backup_proof_interval {
+        backup.prove = (!period.0.is_zero()).then_some(period.0);
+    }
+    Ok(Some(backup))
 }
 
 fn parse_takeover(arguments: &NodeArguments) -> Result<Vec<Owner>, String> {

@@ -27,9 +27,6 @@ pub(super) fn seed_file(arguments: &NodeArguments) -> Result<Option<PathBuf>, St
     }
 }
 
-/// Maximum time for which a working transaction keeps the writer without `--mount-writer-timeout`.
-const WORKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
-
 pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
     let timeout = arguments.mount_writer_timeout.map(|period| period.0);
     if timeout.is_some_and(|timeout| timeout.is_zero()) {
@@ -51,7 +48,7 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
             .map_or(mount.permissions, |mode| mode.0);
         match timeout {
             Some(timeout) => mount.writer_timeout = timeout,
-            None => mount.working_timeout = WORKING_TIMEOUT,
+            None => mount.working_timeout = Mount::WORKING_TIMEOUT,
         }
         mount
     };

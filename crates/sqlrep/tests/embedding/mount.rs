@@ -1,0 +1,74 @@
+//! rusqlite on the path of an embedded node. `cargo xtask embedding` also tests sqlx and Diesel.
+
+use crate::{INCREMENT, SCHEMA, sum};
+use rusqlite::Connection;
+use sqlrep::{Mode, Node};
+
+fn read(sqlite: &Connection) -> i64 {
+    sqlite
+        .query_row("SELECT n FROM t", [], |row| row.get(0))
+        .unwrap()
+}
+
+/// The connections block the application's only thread, on which no node may depend.
+#[tokio::test]
+async fn connections_on_every_node_continue_after_the_leader_stops() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name: &str| data.path().join(name).join("app.db");
+    let builder = |name| Node::builder(data.path().join(name).join("node")).mount(path(name));
+    let a = builder("a").start().await.unwrap();
+    let mut others = Vec::new();
+    for name in ["b", "c"] {
+        let node = builder(name)
+            .join([a.raft_address()])
+            .start()
+            .await
+            .unwrap();
+        node.ready().await.unwrap();
+        others.push(node);
+    }
+    assert_eq!(a.http_address(), None);
+    let connections = ["a", "b", "c"].map(|name| Connection::open(path(name)).unwrap());
+    connections[1].execute_batch(SCHEMA).unwrap();
+    for sqlite in &connections {
+        sqlite.execute(INCREMENT, []).unwrap();
+    }
+    a.database().execute(INCREMENT, ()).await.unwrap();
+    a.shutdown().await.unwrap();
+    connections[1].execute(INCREMENT, []).unwrap();
+    assert_eq!(read(&connections[2]), 5);
+    assert_eq!(sum(&others[0].database()).await, 5);
+}
+
+#[tokio::test]
+async fn an_existing_file_moves_in_and_an_empty_directory_cannot_replace_it() {
+    let data = tempfile::tempdir().unwrap();
+    let file = data.path().join("app.db");
+    Connection::open(&file)
+        .unwrap()
+        .execute_batch(SCHEMA)
+        .unwrap();
+    let builder = |name| Node::builder(data.path().join(name)).mount(&file);
+    let error = builder("node").start().await.unwrap_err().to_string();
+    assert!(error.contains("the file is a SQLite database"), "{error}");
+
+    for expected in [1, 2] {
+        let node = builder("node").init_from(&file).start().await.unwrap();
+        node.ready().await.unwrap();
+        let sqlite = Connection::open(&file).unwrap();
+        sqlite.execute(INCREMENT, []).unwrap();
+        assert_eq!(sum(&node.database()).await, expected);
+    }
+    let emptied = builder("empty").start().await.unwrap();
+    let error = emptied.failed().await.to_string();
+    assert!(error.contains("the marker belongs to cluster"), "{error}");
+}
+
+#[tokio::test]
+async fn statement_mode_has_no_mount() {
+    let data = tempfile::tempdir().unwrap();
+    let builder = Node::builder(data.path().join("node")).mode(Mode::Statement);
+    let started = builder.mount(data.path().join("app.db")).start().await;
+    let error = started.unwrap_err().to_string();
+    assert!(error.contains("requires page mode"), "{error}");
+}
