@@ -12,6 +12,7 @@
 //! package from `cargo test` unless dev-dependencies changed its features or those of its
 //! dependencies.
 
+mod applications;
 pub(crate) mod readmes;
 
 use crate::cargo::{cargo, throwaway_build_options, workspace_metadata};

@@ -83,7 +83,7 @@ Tests:
   select --since COMMIT   list every suite that the changes since that commit affect
   e2e                     run all of cargo test, including the slow and full-size tests
   install [--git]         package the crates and install the binary, as a user would
-  embedding               run the crates' READMEs and their clusters outside the workspace
+  embedding               run the crates' READMEs, sqlx and Diesel outside the workspace
   clients                 test rqlite's client libraries
   drivers                 test libSQL's drivers
   migrations [--program BINARY] [TOOL...]

@@ -1,9 +1,10 @@
 //! `cargo xtask embedding`: uses the packaged crates from projects outside the workspace.
 //!
 //! Each README becomes a project with exactly its program and dependencies. One more project has
-//! the tests of `sqlrep-host`, which kill nodes, empty directories and retry writes.
+//! the tests of `sqlrep-host`, which kill nodes, empty directories and retry writes, and its
+//! example with an own transport and state machine. `applications` has the remaining projects.
 
-use super::{create_directory, read_file, unpack, users_cargo, write_file};
+use super::{applications, create_directory, read_file, unpack, users_cargo, write_file};
 use crate::task::{TaskResult, exit_code, output_of, run_command, target_dir, temporary_directory};
 use crate::tree::Tree;
 use std::path::Path;
@@ -17,8 +18,20 @@ const READMES: [(&str, [&str; 2]); 4] = [
     ("wal-sm", ["notes: Integer(3)", "notes: Integer(6)"]),
 ];
 
+/// The packages and features that the key-value store must not get.
+const UNWANTED: [&str; 5] = [
+    "hickory",
+    "jsonwebtoken",
+    "libsqlite3-sys",
+    "password-hash",
+    "preserve_order",
+];
+
 /// The feature of `cc` lets cargo reuse the C libraries of the workspace's tests.
 const TEST_DEPENDENCIES: &str = r#"[dependencies]
+async-trait = "0.1"
+bytes = "1"
+serde_json = "1"
 sqlrep-core = "0.1"
 sqlrep-host = { version = "0.1", features = ["sql"] }
 sqlrep-launcher = "0.1"
@@ -26,7 +39,8 @@ sqlrep-sql = "0.1"
 sqlrep-statement-sm = "0.1"
 sqlrep-wal-sm = "0.1"
 tempfile = "3"
-tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+tokio = { version = "1", features = ["io-util", "macros", "net", "rt-multi-thread"] }
+tracing = "0.1"
 
 [build-dependencies]
 cc = { version = "1", features = ["parallel"] }
@@ -39,17 +53,16 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 fn test(tree: &Tree) -> TaskResult<()> {
     let (directory, target) = (temporary_directory()?, target_dir(&tree.root)?);
     let projects = directory.path().join("projects");
-    write_projects(
-        tree,
-        &projects,
-        &unpack(&tree.root, &target, directory.path())?,
-    )?;
+    let manifest_end = unpack(&tree.root, &target, directory.path())?;
+    write_projects(tree, &projects, &manifest_end)?;
     let cargo = |subcommand| users_cargo(tree, subcommand, &projects, &target);
 
     // Selected alone, the key-value store doesn't get the features of the other projects.
     let store = "--package=uses-core";
-    if output_of("cargo tree", cargo("tree").arg(store))?.contains("libsqlite3-sys") {
-        return Err("the key-value store depends on SQLite".to_owned());
+    let mut list = cargo("tree");
+    let packages = output_of("cargo tree", list.args([store, "--format={p} {f}"]))?;
+    if let Some(found) = UNWANTED.iter().find(|name| packages.contains(*name)) {
+        return Err(format!("the key-value store depends on {found}"));
     }
     run_command("checking the key-value store", cargo("check").arg(store))?;
     run_command("building the READMEs' programs", &mut cargo("build"))?;
@@ -64,7 +77,10 @@ fn test(tree: &Tree) -> TaskResult<()> {
         }
         println!("embedding {name}: ok");
     }
-    run_command("the tests of sqlrep-host", cargo("test").arg("--test=host"))
+    let tests = ["--test=host", "--example=own_parts"];
+    run_command("the tests of sqlrep-host", cargo("test").args(tests))?;
+    let applications = directory.path().join("applications");
+    applications::test(tree, &applications, &target, &manifest_end)
 }
 
 fn write_projects(tree: &Tree, projects: &Path, manifest_end: &str) -> TaskResult<()> {
@@ -101,8 +117,10 @@ fn write_projects(tree: &Tree, projects: &Path, manifest_end: &str) -> TaskResul
     }
     write_manifest("host", TEST_DEPENDENCIES)?;
     for file in tree.rust() {
-        if let Some(path) = file.path.strip_prefix("crates/host/tests/") {
-            write(&format!("uses-host/tests/{path}"), &file.text)?;
+        if let Some(path) = file.path.strip_prefix("crates/host/")
+            && (path.starts_with("tests/") || path.starts_with("examples/own_parts/"))
+        {
+            write(&format!("uses-host/{path}"), &file.text)?;
         }
     }
     Ok(())

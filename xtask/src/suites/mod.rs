@@ -279,8 +279,16 @@ const SUITES: &[Suite] = &[
     Suite::new("install", "cargo xtask install")
         .watches(INSTALLATION)
         .in_ci(8),
-    Suite::new("embedding", "cargo xtask embedding")
-        .watches(&[MANIFESTS, &["crates/host/", "xtask/src/install"]]),
+    Suite::new("embedding", "cargo xtask embedding").watches(&[
+        MANIFESTS,
+        &[
+            "crates/host/",
+            "crates/sqlrep/",
+            "examples/notes/",
+            "tests/libraries/",
+            "xtask/src/install",
+        ],
+    ]),
     Suite::new("backups", "cargo xtask backups").watches(LITESTREAM),
     Suite::new("django", "cargo xtask apps --django-suite").watches(&[MOUNTS]),
     Suite::new("packages", "cargo xtask apps --packages")

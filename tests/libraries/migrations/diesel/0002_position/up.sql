@@ -1,0 +1,2 @@
+ALTER TABLE entries ADD COLUMN position INTEGER NOT NULL DEFAULT 0;
+INSERT INTO entries (name) VALUES ('migrated');
