@@ -76,6 +76,7 @@ jobs:
           - clients console litestream apps dqlite drivers backups django
           - packages
           - migrations
+          - sqlite
           - machines
           - containers
           - cross-static
@@ -87,9 +88,10 @@ jobs:
           - install embedding install-git
     container:
       # `containers` runs on the host, which has Docker, kind, kubectl and helm.
-      image: ${{ matrix.suites != 'containers' && 'rust:1.95.0-trixie' || '' }}
-      # `e2e`, `packages`, `migrations` and `machines` use FUSE.
-      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations' || matrix.suites == 'machines') && '--privileged' || '' }}
+      # `sqlite` needs the version of SQLite that Debian 12 has.
+      image: ${{ matrix.suites == 'sqlite' && 'rust:1.95.0-bookworm' || matrix.suites != 'containers' && 'rust:1.95.0-trixie' || '' }}
+      # `e2e`, `packages`, `migrations`, `sqlite` and `machines` use FUSE.
+      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations' || matrix.suites == 'sqlite' || matrix.suites == 'machines') && '--privileged' || '' }}
     env:
       CARGO_INCREMENTAL: "0"
     steps:

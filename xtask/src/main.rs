@@ -41,6 +41,7 @@ mod settings;
 mod signatures;
 mod sim;
 mod source;
+mod sqlite;
 mod suites;
 mod targets;
 mod task;
@@ -88,6 +89,9 @@ Tests:
   drivers                 test libSQL's drivers
   migrations [--program BINARY] [TOOL...]
                           compare migration tools on sqlrep and on an ordinary file
+  sqlite [--program BINARY] [--only library|fuse] [--follower] [--node-flag=FLAG]...
+         [--timeout SECONDS] [--all | NAME...]
+                          compare SQLite's own tests on a mount and on an ordinary file
   machines [--package FILE] [CASE...]
                           follow the guide for three machines, under systemd
   dqlite                  run the test suites of dqlite's clients
@@ -140,6 +144,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["drivers"] => drivers::run(&Tree::read()),
         ["machines", ref words @ ..] => machines::run(&Tree::read(), words),
         ["migrations", ref words @ ..] => migrations::run(&Tree::read(), words),
+        ["sqlite", ref words @ ..] => sqlite::run(&Tree::read(), words),
         ["dqlite"] => dqlite::run(&Tree::read()),
         ["backups"] => backups::run(&Tree::read(), Scope::All),
         ["backups", "--local"] => backups::run(&Tree::read(), Scope::Local),

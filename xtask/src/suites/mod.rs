@@ -313,6 +313,18 @@ const SUITES: &[Suite] = &[
                 "xtask/src/migrations",
             ],
         ]),
+    Suite::new("sqlite", "cargo xtask sqlite")
+        .requires(
+            "Debian 12, root and FUSE",
+            r#"grep -q '^12\.' /etc/debian_version && [ "$(id -u)" = 0 ] && [ -w /dev/fuse ]"#,
+        )
+        .watches(&[&[
+            "crates/extension/",
+            "crates/fuse/",
+            "tests/endurance/nodes.py",
+            "tests/sqlite/",
+            "xtask/src/sqlite",
+        ]]),
     Suite::new("machines", "cargo xtask machines")
         .requires("root and FUSE", r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ]"#)
         .watches(&[&[
