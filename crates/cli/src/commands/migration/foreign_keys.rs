@@ -3,6 +3,8 @@
 //! With enforcement, the DROP TABLE of a rebuild deletes the rows that refer to the table. Tools
 //! often leave the pragma out of their scripts, or turn it on between two rebuilds.
 
+use super::cascades::{self, NEEDS_KEYS, Rebuilds};
+use super::steps::Step;
 use sqlrep_lexer::{tokens, unquote};
 use std::collections::BTreeSet;
 
@@ -18,6 +20,8 @@ pub(super) enum Check {
 
 #[derive(Default)]
 pub(super) struct ForeignKeys {
+    /// The value of `--foreign-keys`, which replaces the choice.
+    chosen: Option<bool>,
     /// What the script's last pragma asked for.
     requested: Option<bool>,
     needs_off: bool,
@@ -29,9 +33,17 @@ pub(super) struct ForeignKeys {
     relies_on_actions: Option<u64>,
     /// The values of `requested` at the statements that can leave a row without its parent.
     risks: BTreeSet<Option<bool>>,
+    rebuilds: Rebuilds,
 }
 
 impl ForeignKeys {
+    pub(super) fn new(chosen: Option<bool>) -> Self {
+        Self {
+            chosen,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn request(&mut self, value: &str, line: u64) -> Result<(), String> {
         self.requested = Some(match &*value.to_ascii_lowercase() {
             "on" | "true" | "yes" | "1" => true,
@@ -41,7 +53,9 @@ impl ForeignKeys {
         Ok(())
     }
 
-    pub(super) fn observe(&mut self, sql: &str, line: u64) {
+    /// Returns a check that must precede the statement if this command [turns the keys
+    /// off](Self::is_overridden).
+    pub(super) fn observe(&mut self, sql: &str, line: u64) -> Option<Step> {
         let head = tokens(sql).map(|word| unquote(word).to_ascii_lowercase());
         let head = Vec::from_iter(head.take_while(|word| !matches!(&**word, ";" | "(" | "as")));
         let is_on = self.requested == Some(true);
@@ -59,38 +73,56 @@ impl ForeignKeys {
             _ => true,
         };
         self.risks.extend(is_risky.then_some(self.requested));
+        let mut check = None;
+        if let ["insert" | "replace" | "with", ..] = head[..] {
+            check = self.rebuilds.check_insert(sql, line);
+        }
+        self.rebuilds.record_reads(sql);
         match head[..] {
             ["drop", "table", .., name] => {
                 // Some rebuilds rename the old table first, and the children's keys follow it.
                 self.needs_off |= self.renamed.contains(name);
                 self.dropped.insert(name.to_owned());
+                let is_after_off = self.requested == Some(false);
+                self.rebuilds.record_drop(name, is_after_off);
             }
-            ["create", "table", .., name] => self.needs_off |= self.dropped.contains(name),
+            ["create", "table", .., name] => {
+                self.needs_off |= self.dropped.contains(name);
+                self.rebuilds.record_creation(name);
+            }
             ["alter", "table", .., "rename", "to", name] => {
                 self.needs_off |= self.dropped.contains(name);
                 self.renamed.insert(name.to_owned());
+                self.rebuilds.record_creation(name);
             }
             ["insert", ..] if !tokens(sql).any(overwrites) => {}
+            ["update", table, ..] if is_on && table != "or" => {
+                check = cascades::check_update(sql, line);
+            }
             ["insert" | "replace" | "update" | "delete" | "with", ..] if is_on => {
                 self.relies_on_actions.get_or_insert(line);
             }
             _ => {}
         }
+        check
+    }
+
+    /// Whether the keys are off for the whole script, although the user hasn't chosen that.
+    pub(super) const fn is_overridden(&self) -> bool {
+        self.needs_off && self.chosen.is_none()
     }
 
     pub(super) fn validate(&self) -> Result<(), String> {
-        match (self.needs_off, self.relies_on_actions) {
-            (true, Some(line)) => Err(format!(
-                "line {line}: this statement needs foreign keys on, but other statements need \
-                 them off; move it to a migration of its own"
-            )),
+        match (self.is_overridden(), self.relies_on_actions) {
+            (true, Some(line)) => Err(format!("line {line}: {NEEDS_KEYS}")),
             _ => Ok(()),
         }
     }
 
     /// Returns `None` if the cluster's setting applies.
     pub(super) fn setting(&self) -> Option<bool> {
-        (self.needs_off || self.needs_on).then_some(!self.needs_off)
+        let needed = (self.needs_off || self.needs_on).then_some(!self.needs_off);
+        self.chosen.or(needed)
     }
 
     pub(super) fn may_be_violated(&self) -> bool {
@@ -102,7 +134,7 @@ impl ForeignKeys {
     pub(super) fn check(&self, enforces: bool) -> Check {
         if self.setting().unwrap_or(enforces) {
             Check::Needless
-        } else if self.risks.iter().any(|it| it.unwrap_or(enforces)) {
+        } else if self.chosen.is_none() && self.risks.iter().any(|it| it.unwrap_or(enforces)) {
             Check::Fail
         } else {
             Check::Warn

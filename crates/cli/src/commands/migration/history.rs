@@ -25,11 +25,15 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn read(directory: &Path, baseline: Option<&str>) -> Result<Self, String> {
+    pub(super) fn read(
+        directory: &Path,
+        baseline: Option<&str>,
+        keys: Option<bool>,
+    ) -> Result<Self, String> {
         let (mut names, mut scripts) = (Vec::new(), Vec::new());
         for layout::Entry { name, script, .. } in layout::list(directory)? {
             let file = std::fs::read(script).map_err(|error| format!("{name}: {error}"))?;
-            scripts.push(steps::read(&file, None).map_err(|why| format!("{name}: {why}")));
+            scripts.push(steps::read(&file, None, keys).map_err(|why| format!("{name}: {why}")));
             names.push(name);
         }
         let baseline = baseline.map(|it| find_baseline(&names, it)).transpose()?;
@@ -49,6 +53,9 @@ impl History {
                 self.names[baseline.start - 1]
             ));
         }
+        // The last migration of a baseline decides which of the others it covers.
+        let settled = baseline.len().saturating_sub(1);
+        layout::check_timestamps(&self.names[baseline.start..], settled)?;
         if let Some(Err(why)) = self.scripts[baseline.end..].iter().find(|it| it.is_err()) {
             return Err(why.clone());
         }

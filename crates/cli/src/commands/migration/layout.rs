@@ -26,6 +26,9 @@ const SKIPPED: [&str; 9] = [
     ":zone.identifier",
 ];
 
+/// The digits of a date, which is the shortest timestamp.
+const DATE_DIGITS: usize = 8;
+
 #[derive(PartialEq)]
 enum Layout {
     Plain,
@@ -79,6 +82,68 @@ pub(super) fn list(directory: &Path) -> Result<Vec<Entry>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => order_by_number(entries),
         Err(error) => Err(format!("failed to read {JOURNAL}: {error}")),
     }
+}
+
+/// Rejects timestamps of different lengths whose order by number isn't their order by name, since
+/// tools use either. The order among the first `settled` names doesn't matter.
+pub(super) fn check_timestamps(names: &[String], settled: usize) -> Result<(), String> {
+    let digits = |name: &str| name.bytes().take_while(u8::is_ascii_digit).count();
+    let mut greatest: Option<&String> = None;
+    for (at, name) in names.iter().enumerate() {
+        if digits(name) < DATE_DIGITS {
+            continue;
+        }
+        if let Some(earlier) = greatest
+            && at >= settled
+            && earlier > name
+            && digits(earlier) != digits(name)
+        {
+            return Err(format!(
+                "{earlier} comes before {name} by number, but after it by name; give their \
+                 timestamps the same length"
+            ));
+        }
+        greatest = greatest.max(Some(name));
+    }
+    Ok(())
+}
+
+/// Returns a script from each subdirectory whose scripts don't run.
+pub(super) fn skipped_scripts(directory: &Path) -> Result<Vec<PathBuf>, String> {
+    let mut skipped = Vec::new();
+    for name in names(directory)? {
+        let path = directory.join(name);
+        if !path.is_dir() {
+            continue;
+        }
+        if path.join(NESTED).exists() {
+            for name in names(&path)? {
+                skipped.extend(first_script(&path.join(name))?);
+            }
+        } else {
+            skipped.extend(first_script(&path)?);
+        }
+    }
+    Ok(skipped)
+}
+
+/// Searches a directory. Links in it aren't followed, because they can form a cycle.
+fn first_script(directory: &Path) -> Result<Option<PathBuf>, String> {
+    if !directory.is_dir() {
+        return Ok(None);
+    }
+    for name in names(directory)? {
+        let path = directory.join(&name);
+        if name.to_ascii_lowercase().ends_with(".sql") {
+            return Ok(Some(path));
+        }
+        if !path.is_symlink()
+            && let Some(script) = first_script(&path)?
+        {
+            return Ok(Some(script));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the names in a directory, except those that are never migrations.

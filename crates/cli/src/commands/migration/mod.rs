@@ -3,7 +3,9 @@
 //! One request checks the database's progress, runs a script and records it. Repeating it is
 //! therefore safe, and an interrupted client leaves no transaction open.
 
+mod cascades;
 mod database;
+mod down;
 mod foreign_keys;
 mod history;
 mod layout;
@@ -20,10 +22,10 @@ use crate::client::each::{Each, exit_code};
 use crate::client::remote::DatabaseAddress;
 use crate::exit::Exit;
 use crate::output::terminal;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use database::{Remote, Retries};
 use history::History;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use version::Versioned;
 
 /// Flags of `sqlrep db migrate`.
@@ -40,6 +42,11 @@ pub(crate) struct MigrateArguments {
     /// Show which migrations would run, and change nothing
     #[arg(long)]
     dry_run: bool,
+
+    /// Run each script with this setting and ignore its own PRAGMA foreign_keys, as SQLite does in
+    /// a transaction. Default: chosen for each script, and off for one that rebuilds a table
+    #[arg(long, value_name = "SETTING", ignore_case = true)]
+    foreign_keys: Option<Switch>,
 
     /// For one script: the user_version that it leads to. A database that has reached it is skipped
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
@@ -58,6 +65,12 @@ pub(crate) struct MigrateArguments {
 
     #[command(flatten)]
     each: Each,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum Switch {
+    On,
+    Off,
 }
 
 enum Source {
@@ -99,6 +112,7 @@ pub(crate) fn run(arguments: &MigrateArguments) -> Result<Exit, Exit> {
 
 fn read(arguments: &MigrateArguments) -> Result<Source, String> {
     let path = &arguments.path;
+    let keys = arguments.foreign_keys.map(|it| it == Switch::On);
     let metadata = path.metadata().map_err(|error| error.to_string())?;
     match (
         metadata.is_dir(),
@@ -106,7 +120,8 @@ fn read(arguments: &MigrateArguments) -> Result<Source, String> {
         arguments.from_version,
     ) {
         (true, None, None) => {
-            History::read(path, arguments.baseline.as_deref()).map(Source::Directory)
+            warn_about_skipped_scripts(path);
+            History::read(path, arguments.baseline.as_deref(), keys).map(Source::Directory)
         }
         (true, ..) => Err("a directory takes neither --to-version nor --from-version".to_owned()),
         (false, None, _) => {
@@ -117,7 +132,24 @@ fn read(arguments: &MigrateArguments) -> Result<Source, String> {
         }
         (false, Some(to), from) => {
             let file = std::fs::read(path).map_err(|error| error.to_string())?;
-            Versioned::read(&file, from.unwrap_or(to - 1), to).map(Source::Script)
+            Versioned::read(&file, from.unwrap_or(to - 1), to, keys).map(Source::Script)
         }
+    }
+}
+
+fn warn_about_skipped_scripts(directory: &Path) {
+    let describe = |script: &PathBuf| {
+        format!(
+            "{} doesn't run, nor does any other script in its directory; if it is a migration, \
+             move it next to the others",
+            script.display()
+        )
+    };
+    let warnings = match layout::skipped_scripts(directory) {
+        Ok(scripts) => scripts.iter().map(describe).collect(),
+        Err(why) => vec![why],
+    };
+    for warning in warnings {
+        terminal::note(&format!("warning: {warning}\n"));
     }
 }

@@ -24,6 +24,8 @@ pub(super) struct Step {
     line: Option<u64>,
     /// What it means if the statement fails on purpose.
     check: Option<&'static str>,
+    /// Whether the statement is needed only if this command turns foreign keys off.
+    guards_override: bool,
 }
 
 impl Step {
@@ -32,6 +34,7 @@ impl Step {
             sql,
             line,
             check: None,
+            guards_override: false,
         }
     }
 
@@ -46,6 +49,14 @@ impl Step {
             sql: format!("SELECT {FAIL} FROM {rows}"),
             line,
             check: Some(meaning),
+            guards_override: false,
+        }
+    }
+
+    fn guarding_override(self) -> Self {
+        Self {
+            guards_override: true,
+            ..self
         }
     }
 
@@ -76,10 +87,16 @@ fn pragma(sql: &str) -> (String, Option<&str>) {
 }
 
 /// Reads a script. Its own BEGIN and COMMIT are dropped, because all of it is one transaction.
-/// `version` is the `user_version` that the command sets, if any.
-pub(super) fn read(file: &[u8], version: Option<i32>) -> Result<Migration, String> {
+/// `version` is the `user_version` that the command sets, and `keys` is `--foreign-keys`.
+pub(super) fn read(
+    file: &[u8],
+    version: Option<i32>,
+    keys: Option<bool>,
+) -> Result<Migration, String> {
     let (script, mut steps) = (text::decode(file)?, Vec::new());
-    let (mut foreign_keys, mut is_open) = (ForeignKeys::default(), false);
+    let mut foreign_keys = ForeignKeys::new(keys);
+    // A script that commits first leaves its tool's transaction, and that tool commits last.
+    let (mut is_open, mut commits_first) = (false, None);
     for statement in Script::new(script.as_bytes()) {
         let statement = statement.map_err(|error| error.to_string())?;
         let (sql, line) = (statement.sql, statement.line);
@@ -92,7 +109,10 @@ pub(super) fn read(file: &[u8], version: Option<i32>) -> Result<Migration, Strin
         }
         match kind {
             StatementKind::Empty => {}
-            StatementKind::Begin | StatementKind::Commit => is_open = kind == StatementKind::Begin,
+            StatementKind::Begin | StatementKind::Commit => {
+                is_open = kind == StatementKind::Begin;
+                commits_first.get_or_insert(!is_open);
+            }
             StatementKind::Pragma => match pragma(&sql) {
                 (name, Some(value)) if name == "foreign_keys" => {
                     foreign_keys.request(value, line)?
@@ -114,15 +134,20 @@ pub(super) fn read(file: &[u8], version: Option<i32>) -> Result<Migration, Strin
                 _ => steps.push(Step::plain(sql, Some(line))),
             },
             _ => {
-                foreign_keys.observe(&sql, line);
+                steps.extend(
+                    foreign_keys
+                        .observe(&sql, line)
+                        .map(Step::guarding_override),
+                );
                 steps.push(Step::plain(sql, Some(line)));
             }
         }
     }
-    if is_open {
+    if is_open && commits_first != Some(true) {
         return Err("the script has a BEGIN without a COMMIT".to_owned());
     }
     foreign_keys.validate()?;
+    steps.retain(|step| !step.guards_override || foreign_keys.is_overridden());
     Ok(Migration {
         steps,
         foreign_keys,

@@ -1,10 +1,11 @@
 //! Decodes a script, so that the editor that saved it makes no difference to the database.
 
+use super::down;
 use sqlrep_lexer::tokens;
 use sqlrep_script::Lines;
 
 /// drizzle-kit ends a statement here, with or without a semicolon.
-const BREAKPOINT: &str = "--> statement-breakpoint";
+pub(super) const BREAKPOINT: &str = "--> statement-breakpoint";
 
 /// [`Lines`] marks a byte that isn't valid UTF-8 with this character.
 const INVALID: char = '\0';
@@ -13,7 +14,11 @@ const INVALID: char = '\0';
 pub(super) fn decode(file: &[u8]) -> Result<String, String> {
     let lines: Result<Vec<_>, _> = Lines::new(file).collect();
     let text = lines.map_err(|error| error.to_string())?.join("\n");
-    reject_down_section(&text)?;
+    if let Some(marker) = down::find(&text) {
+        let why = "this section may undo the migration; if it does, remove it from the script, \
+                   and if it should run, reword this comment";
+        return Err(locate(&text, marker, why));
+    }
     reject_ambiguous_line_ending(file)?;
     let (mut clean, mut copied) = (String::new(), 0);
     for token in tokens(&text).chain([&text[text.len()..]]) {
@@ -32,7 +37,7 @@ pub(super) fn decode(file: &[u8]) -> Result<String, String> {
     Ok(clean)
 }
 
-fn offset(text: &str, part: &str) -> usize {
+pub(super) fn offset(text: &str, part: &str) -> usize {
     part.as_ptr().addr() - text.as_ptr().addr()
 }
 
@@ -74,24 +79,6 @@ fn reject_ambiguous_line_ending(file: &[u8]) -> Result<(), String> {
     found.map_or(Ok(()), |token| Err(locate(text, token, why)))
 }
 
-/// Tools such as dbmate and goose keep the statements that undo a migration in the same file.
-fn reject_down_section(text: &str) -> Result<(), String> {
-    for line in text.lines() {
-        let comment = line.trim_start().strip_prefix("--").unwrap_or_default();
-        let comment = comment.to_ascii_lowercase();
-        let words = comment.split(|it: char| !it.is_alphanumeric());
-        if let ["down" | "downs" | "undo"]
-        | ["down", "migration"]
-        | ["migrate" | "goose", "down", ..] =
-            Vec::from_iter(words.filter(|it| !it.is_empty()))[..]
-        {
-            let why = "this section would undo the migration; remove it from the script";
-            return Err(locate(text, line, why));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,9 +109,12 @@ mod tests {
             (b"SELECT 'a\rb';\r", "line 1: this string"),
             ("CREATE TABLE t (a\u{a0}TEXT)".as_bytes(), "U+00A0"),
             ("CREATE TABLE t (a DEFAULT ‘x’)".as_bytes(), "U+2018"),
-            (b"SELECT 1;\r\n-- migrate:down\r\n", "line 2: this section"),
-            (b"SELECT 1;\n-- +goose Down\n", "line 2: this section"),
-            (b"SELECT 1;\n-- Down", "line 2: this section"),
+            (
+                b"SELECT 1;\r\n-- migrate:down\r\nEND",
+                "line 2: this section",
+            ),
+            (b"SELECT 1;\n-- +goose Down\nEND", "line 2: this section"),
+            (b"SELECT 1;\n-- Down\nEND", "line 2: this section"),
         ] {
             let why = decode(file).unwrap_err();
             assert!(why.contains(error), "{why}");

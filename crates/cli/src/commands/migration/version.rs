@@ -13,8 +13,13 @@ pub(super) struct Versioned {
 }
 
 impl Versioned {
-    pub(super) fn read(file: &[u8], from: i32, to: i32) -> Result<Self, String> {
-        let migration = steps::read(file, Some(to))?;
+    pub(super) fn read(
+        file: &[u8],
+        from: i32,
+        to: i32,
+        keys: Option<bool>,
+    ) -> Result<Self, String> {
+        let migration = steps::read(file, Some(to), keys)?;
         if migration.steps.is_empty() {
             return Err("the script has no statements".to_owned());
         }

@@ -2,6 +2,7 @@
 
 use super::{Local, assert_fails};
 use crate::commands::migration::history::History;
+use crate::commands::migration::layout::skipped_scripts;
 use tempfile::TempDir;
 
 const LOG: &str = "SELECT group_concat(name, ' ') FROM log";
@@ -36,7 +37,7 @@ fn write(directory: &TempDir, name: &str, text: &str) {
 }
 
 fn run(database: &Local, files: &TempDir, baseline: Option<&str>) -> Result<String, String> {
-    Ok(History::read(files.path(), baseline)?
+    Ok(History::read(files.path(), baseline, None)?
         .run(database, false)?
         .text)
 }
@@ -92,7 +93,7 @@ fn an_unknown_layout_is_rejected() {
             "doesn't list 2.sql",
         ),
     ] {
-        assert_fails(History::read(directory(names).path(), None), error);
+        assert_fails(History::read(directory(names).path(), None, None), error);
     }
 }
 
@@ -161,7 +162,7 @@ fn neither_a_dry_run_nor_a_failure_records_the_baseline() {
     let (database, files) = (&Local::new(false, "CREATE TABLE t(x)"), &directory("3.sql"));
     write(files, "1.sql", "VACUUM");
     write(files, "2.sql", "CREATE TABLE t(x)");
-    let dry = History::read(files.path(), Some("1"))
+    let dry = History::read(files.path(), Some("1"), None)
         .unwrap()
         .run(database, true);
     assert_eq!(
@@ -171,4 +172,38 @@ fn neither_a_dry_run_nor_a_failure_records_the_baseline() {
     assert_fails(run(database, files, Some("1")), "already exists");
     let done = run(database, files, Some("2"));
     assert_eq!(done.unwrap(), "recorded the baseline 2.sql; applied 3.sql");
+}
+
+#[test]
+fn pending_timestamps_whose_two_orders_differ_are_rejected() {
+    let long = "20250110090000_a.sql 20250210090000_b.sql";
+    let files = &directory(&format!("{long} 20250310_c.sql"));
+    let error = "20250310_c.sql comes before 20250110090000_a.sql by number, but after it by name";
+    let empty = &Local::new(false, "");
+    assert_fails(run(empty, files, None), error);
+    assert_eq!(empty.value("PRAGMA schema_version"), 0);
+    let used = &Local::new(false, "CREATE TABLE log(name)");
+    assert_fails(run(used, files, Some("20250210090000")), "by number");
+
+    write(files, "20250410090000_d.sql", "SELECT 1");
+    run(used, files, Some("20250410090000")).unwrap();
+    write(files, "20250510090000_e.sql", "SELECT 1");
+    assert_eq!(
+        run(used, files, None).unwrap(),
+        "applied 20250510090000_e.sql"
+    );
+
+    let names = format!("9_x.sql 1700000000_y.sql {long}");
+    run(empty, &directory(&names), None).unwrap();
+    assert_eq!(empty.value(LOG), names);
+}
+
+#[test]
+fn scripts_in_other_subdirectories_are_reported() {
+    let files = directory(
+        "1_a/migration.sql 1_a/down.sql 1_a/seeds/x.sql billing/v1/2_b.sql billing/v1/3_c.sql \
+         meta/1_snapshot.json old/1_a.down.sql .git/1.sql",
+    );
+    let expected = ["1_a/seeds/x.sql", "billing/v1/2_b.sql"].map(|it| files.path().join(it));
+    assert_eq!(skipped_scripts(files.path()).unwrap(), expected);
 }

@@ -10,7 +10,7 @@ const FAMILY: &str = "CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES (1);
     CREATE TABLE c(p REFERENCES p ON DELETE CASCADE); INSERT INTO c VALUES (1);";
 
 fn run(database: &Local, script: &str) -> Result<String, String> {
-    Ok(Versioned::read(script.as_bytes(), 0, 1)?
+    Ok(Versioned::read(script.as_bytes(), 0, 1, None)?
         .run(database, false)?
         .text)
 }
@@ -43,7 +43,7 @@ fn a_script_that_one_transaction_would_change_is_rejected() {
         ("PRAGMA foreign_keys=of", "ON or OFF"),
         ("PRAGMA user_version=7", "differs"),
     ] {
-        assert_fails(Versioned::read(script.as_bytes(), 0, 1), error);
+        assert_fails(Versioned::read(script.as_bytes(), 0, 1, None), error);
     }
 }
 
@@ -53,7 +53,7 @@ fn the_steps_run_once_and_report_violated_foreign_keys() {
     let orphan = "DELETE FROM p;\nPRAGMA foreign_key_check(\"c\")";
     assert_fails(run(database, orphan), "line 2: rows violate a foreign key");
     let script = "\u{feff}BEGIN;\r\nCREATE TABLE t(x); PRAGMA foreign_key_check; END;";
-    let dry = Versioned::read(script.as_bytes(), 0, 1)
+    let dry = Versioned::read(script.as_bytes(), 0, 1, None)
         .unwrap()
         .run(database, true);
     assert_eq!(dry.unwrap().text, "would migrate to version 1");
@@ -72,7 +72,7 @@ fn a_rebuild_keeps_the_rows_that_refer_to_the_table() {
         (format!("{OFF}{ON}{rebuild}"), "passes", 1),
         (format!("SELECT 1;{OFF}{rebuild}{ON}{rebuild}"), "passes", 1),
         (
-            format!("{rebuild}{ON} INSERT INTO c VALUES (2)"),
+            format!("{OFF}{rebuild}{ON} INSERT INTO c VALUES (2)"),
             "fails",
             1,
         ),
@@ -165,4 +165,140 @@ fn a_key_that_sqlite_cannot_check_is_reported() {
     );
     run(&database, &format!("{OFF}{UNRELATED}")).unwrap();
     assert!(database.warnings.take().contains("foreign key mismatch"));
+}
+
+const REBUILD: &str = "CREATE TABLE n(id PRIMARY KEY, name); INSERT INTO n(id) SELECT id FROM p;
+    DROP TABLE p; ALTER TABLE n RENAME TO p;";
+const SAVE: &str = "CREATE TABLE saved AS SELECT * FROM c;";
+const RESTORE: &str = "INSERT INTO c SELECT * FROM saved;";
+
+#[test]
+fn a_rebuild_that_may_insert_child_rows_twice_is_rejected() {
+    let schema = format!(
+        "{FAMILY} CREATE UNIQUE INDEX one ON p(id);
+        CREATE TABLE middle(id PRIMARY KEY REFERENCES P ON DELETE CASCADE);
+        CREATE TABLE leaf(m REFERENCES middle ON DELETE CASCADE);
+        INSERT INTO middle VALUES (1); INSERT INTO leaf VALUES (1)"
+    );
+    for script in [
+        format!("{SAVE}{REBUILD}{RESTORE}"),
+        format!("{ON}{SAVE}{REBUILD}{RESTORE}"),
+        format!("{OFF}{SAVE}{REBUILD}{ON}{RESTORE}"),
+        format!("{REBUILD} WITH v(p) AS (SELECT 1) INSERT INTO main.\"C\" SELECT p FROM v"),
+        format!("{REBUILD} INSERT INTO leaf VALUES (1)"),
+    ] {
+        for enforces in [true, false] {
+            let database = &Local::new(enforces, &schema);
+            assert_fails(run(database, &script), "--foreign-keys=on");
+            assert_eq!(database.value("SELECT count(*) FROM c"), 1, "{script}");
+            assert_eq!(database.value("PRAGMA user_version"), 0, "{script}");
+        }
+    }
+}
+
+#[test]
+fn a_rebuild_may_insert_child_rows_if_that_has_one_reading() {
+    let recreate = "CREATE TABLE d(p REFERENCES p ON DELETE CASCADE);
+        INSERT INTO d SELECT * FROM c; DROP TABLE c; ALTER TABLE d RENAME TO c;";
+    for (script, rows) in [
+        (format!("{SAVE}{REBUILD} DELETE FROM c; {RESTORE}"), 1),
+        (
+            format!("{SAVE} DELETE FROM c;{REBUILD}{RESTORE}{RESTORE}"),
+            2,
+        ),
+        (format!("{REBUILD}{recreate} INSERT INTO c VALUES (1)"), 2),
+        (format!("{OFF}{REBUILD}{ON} INSERT INTO c VALUES (1)"), 2),
+        (format!("{UNRELATED} INSERT INTO c VALUES (1)"), 2),
+    ] {
+        let database = Local::new(true, FAMILY);
+        assert_eq!(verdict(&database, &script), "passes", "{script}");
+        assert_eq!(database.value("SELECT count(*) FROM c"), rows, "{script}");
+    }
+}
+
+#[test]
+fn an_update_after_a_rebuild_is_rejected_only_if_it_could_cascade() {
+    let schema = "CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES (1), (2);
+        CREATE TABLE c(p REFERENCES p ON UPDATE CASCADE, note); INSERT INTO c VALUES (1, '')";
+    for (update, is_harmless) in [
+        ("UPDATE c SET note = 'a'", true),
+        ("UPDATE \"p\" SET name = max(id, id = 1) WHERE id = 1", true),
+        (
+            "UPDATE p SET name = a IS DISTINCT FROM id FROM (SELECT 1 a), c",
+            true,
+        ),
+        ("UPDATE p SET name = 1 IS DISTINCT FROM 2, id = -id", false),
+        ("UPDATE main.P SET name = 'a', [ID] = id + 10", false),
+        ("UPDATE p SET (name, id) = ('a', -id)", false),
+        ("UPDATE OR REPLACE p SET name = 'a'", false),
+    ] {
+        let database = &Local::new(true, schema);
+        let result = run(database, &format!("{OFF}{REBUILD}{ON}{update}"));
+        match is_harmless {
+            true => assert_eq!(result.unwrap(), "migrated to version 1"),
+            false => assert_fails(result, "line 2: this statement needs foreign keys on"),
+        }
+    }
+}
+
+#[test]
+fn a_script_may_leave_and_reenter_the_transaction_of_its_tool() {
+    let script = format!("COMMIT TRANSACTION;{OFF}BEGIN;{REBUILD}COMMIT;{ON}BEGIN TRANSACTION;");
+    let database = &Local::new(true, FAMILY);
+    assert_eq!(verdict(database, &script), "passes");
+    assert_eq!(database.value("SELECT count(*) FROM c"), 1);
+}
+
+#[test]
+fn a_down_section_is_rejected_unless_it_is_empty() {
+    for (up, down) in [
+        ("-- +micrate Up", "-- +micrate Down"),
+        ("-- rambler up", "-- rambler down"),
+        ("-- @tool:up first half", "-- @tool:down second half"),
+        ("/* up */", "/* down */"),
+        ("", "-- migration:down"),
+        ("", "-- ROLLBACK"),
+        ("", "-- Down Migration (rollback)"),
+        ("", "-- //@UNDO"),
+        ("", "-- migrate:down transaction:false"),
+        ("", "---- create above / drop below ----"),
+    ] {
+        let forward = format!("{up}\nCREATE TABLE t(x);\n");
+        let database = &Local::new(false, "");
+        let whole = format!("{forward}{down}\nDROP TABLE t;");
+        assert_fails(run(database, &whole), "line 3: this section");
+        assert_fails(
+            run(database, &format!("{down}\nSELECT 1;\n{forward}")),
+            "line 1: this section",
+        );
+        run(database, &format!("{forward}{down}\n-- DROP TABLE t;\n")).unwrap();
+        assert_eq!(database.value("SELECT count(*) FROM t"), 0);
+    }
+    for script in [
+        "-- Down\n-- Up\nCREATE TABLE t(x)",
+        "-- Set up the table\nCREATE TABLE t(\n-- up\na,\n-- down\nb);",
+        "-- Rollback: DROP TABLE t\nCREATE TABLE t(x); -- Slow down readers\nSELECT 1",
+        "CREATE TABLE t(x DEFAULT '\n-- down\n'); SELECT 1",
+    ] {
+        run(&Local::new(false, ""), script).unwrap();
+    }
+}
+
+#[test]
+fn a_chosen_setting_applies_as_in_one_transaction_of_sqlite() {
+    for script in [
+        format!("{SAVE}{REBUILD}{RESTORE}"),
+        format!("{OFF}{SAVE}{REBUILD}{ON}{RESTORE}"),
+        format!("{OFF}{REBUILD}{ON} DELETE FROM p;"),
+    ] {
+        for keys in [true, false] {
+            let (database, plain) = (&Local::new(!keys, FAMILY), Local::new(keys, FAMILY));
+            let migration = Versioned::read(script.as_bytes(), 0, 1, Some(keys)).unwrap();
+            migration.run(database, false).unwrap();
+            let transaction = format!("BEGIN; {script} COMMIT");
+            plain.sqlite.execute_batch(&transaction).unwrap();
+            let count = "SELECT count(*) FROM c";
+            assert_eq!(database.value(count), plain.value(count), "{script}");
+        }
+    }
 }

@@ -1,0 +1,139 @@
+//! Finds the statements whose result depends on an action such as ON DELETE CASCADE.
+//!
+//! Whether they do depends on the schema and the rows that they meet. So each gets a check that
+//! runs just before it, and fails the migration if the two settings would give different rows.
+
+use super::steps::{Step, literal};
+use sqlrep_lexer::{quote, tokens, unquote};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) const NEEDS_KEYS: &str = "this statement needs foreign keys on, but other statements \
+    need them off; move it to a migration of its own, or choose with --foreign-keys";
+
+const INSERTED_TWICE: &str = "the script has dropped a parent of this table. With foreign keys on, \
+    that deletes the table's rows, and this statement may restore them; with them off, it adds to \
+    them. Pass --foreign-keys=on for a script that restores them, as for Cloudflare D1, or else \
+    --foreign-keys=off";
+
+/// Returns the tokens of a statement, in lower case. Only a keyword equals its plain spelling.
+fn lower_tokens(sql: &str) -> impl Iterator<Item = String> {
+    tokens(sql).map(str::to_ascii_lowercase)
+}
+
+/// Returns the table that follows each of `keywords`, without its schema.
+fn tables_after(sql: &str, keywords: &[&str]) -> impl Iterator<Item = String> {
+    let mut words = lower_tokens(sql).peekable();
+    std::iter::from_fn(move || {
+        words.find(|word| keywords.contains(&word.as_str()))?;
+        let mut name = words.next()?;
+        if words.next_if_eq(".").is_some() {
+            name = words.next()?;
+        }
+        Some(unquote(&name))
+    })
+}
+
+fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    Vec::from_iter(names.into_iter().map(|name| literal(name))).join(", ")
+}
+
+struct Dropped {
+    name: String,
+    /// Whether the script had turned the keys off itself.
+    is_after_off: bool,
+}
+
+/// Follows the tables that a script drops and fills.
+#[derive(Default)]
+pub(super) struct Rebuilds {
+    drops: Vec<Dropped>,
+    /// The number of drops before each table was last created or inserted into.
+    filled_at: BTreeMap<String, usize>,
+    /// The number of drops before each table was first read.
+    read_at: BTreeMap<String, usize>,
+}
+
+impl Rebuilds {
+    pub(super) fn record_drop(&mut self, name: &str, is_after_off: bool) {
+        let name = name.to_owned();
+        self.drops.push(Dropped { name, is_after_off });
+    }
+
+    pub(super) fn record_creation(&mut self, name: &str) {
+        self.filled_at.insert(name.to_owned(), self.drops.len());
+    }
+
+    pub(super) fn record_reads(&mut self, sql: &str) {
+        for name in tables_after(sql, &["from", "join"]) {
+            self.read_at.entry(name).or_insert(self.drops.len());
+        }
+    }
+
+    /// Returns a check that fails if `sql` inserts into a table that still has rows, although a
+    /// drop would have cascaded to it.
+    pub(super) fn check_insert(&mut self, sql: &str, line: u64) -> Option<Step> {
+        let table = tables_after(sql, &["into"]).next()?;
+        let first = self.filled_at.insert(table.clone(), self.drops.len());
+        let read_at = self.read_at.get(&table);
+        let mut parents = BTreeSet::new();
+        for (at, drop) in self.drops.iter().enumerate().skip(first.unwrap_or(0)) {
+            // D1 ignores the pragma, so a script that saves the rows may expect a cascade anyway.
+            let is_saved = read_at.is_some_and(|read_at| *read_at <= at);
+            if !drop.is_after_off || is_saved {
+                parents.insert(&drop.name);
+            }
+        }
+        if parents.is_empty() {
+            return None;
+        }
+        let rows = format!(
+            "(WITH RECURSIVE _sqlrep_ancestors(name) AS (
+                SELECT {} UNION SELECT lower(k.[table])
+                FROM _sqlrep_ancestors a, pragma_foreign_key_list(a.name) k
+                WHERE k.on_delete = 'CASCADE')
+            SELECT 1 FROM _sqlrep_ancestors WHERE name IN ({}) AND EXISTS (SELECT 1 FROM {}))",
+            literal(&table),
+            list(parents),
+            quote(&table),
+        );
+        Some(Step::check(&rows, Some(line), INSERTED_TWICE))
+    }
+}
+
+/// Returns a check that fails if the UPDATE `sql` assigns a key that has an ON UPDATE action.
+pub(super) fn check_update(sql: &str, line: u64) -> Option<Step> {
+    let table = tables_after(sql, &["update"]).next()?;
+    let columns = assigned_columns(sql);
+    let is_rowid = |name: &String| ["rowid", "oid", "_rowid_"].contains(&name.as_str());
+    let rows = format!(
+        "sqlite_schema s, pragma_foreign_key_list(s.name) k, pragma_table_xinfo({table}) c
+        WHERE s.type = 'table' AND lower(k.[table]) = {table} AND k.on_update != 'NO ACTION'
+            AND coalesce(lower(c.name) = lower(k.[to]), c.pk > 0)
+            AND (lower(c.name) IN ({}) OR c.hidden > 0 OR c.pk > 0 AND {})",
+        list(&columns),
+        u8::from(columns.iter().any(is_rowid)),
+        table = literal(&table),
+    );
+    Some(Step::check(&rows, Some(line), NEEDS_KEYS))
+}
+
+fn assigned_columns(update: &str) -> BTreeSet<String> {
+    let mut columns = BTreeSet::new();
+    let (mut depth, mut is_target, mut previous) = (0, true, String::new());
+    for word in lower_tokens(update).skip_while(|it| it != "set").skip(1) {
+        match word.as_str() {
+            "(" => depth += 1,
+            ")" => depth -= 1,
+            "," => is_target |= depth == 0,
+            "=" => is_target = false,
+            "from" if depth == 0 && previous != "distinct" => break,
+            "where" | "returning" if depth == 0 => break,
+            name if is_target => {
+                columns.insert(unquote(name));
+            }
+            _ => {}
+        }
+        previous = word;
+    }
+    columns
+}

@@ -1,0 +1,112 @@
+//! Finds a section that undoes a migration, which tools such as goose keep in the same file.
+//!
+//! Each tool marks it with its own comment. A comment between two statements is such a marker if it
+//! has only the words of known markers, or if another comment begins alike, with "up" for "down".
+
+use super::text::{BREAKPOINT, offset};
+use sqlrep_lexer::tokens;
+use std::collections::BTreeSet;
+
+const UP: [&str; 2] = ["up", "ups"];
+const DOWN: [&str; 2] = ["down", "downs"];
+const UNDO: [&str; 3] = ["undo", "rollback", "revert"];
+
+/// The other words of known markers.
+const FILLERS: [&str; 9] = [
+    "migrate",
+    "migration",
+    "migrations",
+    "goose",
+    "micrate",
+    "rambler",
+    "sql",
+    "script",
+    "section",
+];
+
+/// A comment between two statements.
+struct Comment<'a> {
+    text: &'a str,
+    /// In lower case.
+    words: Vec<String>,
+    /// Whether a statement begins before the next comment.
+    precedes_statement: bool,
+}
+
+impl Comment<'_> {
+    /// Returns the words before the first that is one of `direction`.
+    fn words_before(&self, direction: &[&str]) -> Option<&[String]> {
+        let mut words = self.words.iter();
+        let at = words.position(|word| direction.contains(&word.as_str()))?;
+        Some(&self.words[..at])
+    }
+
+    fn is_known_marker(&self) -> bool {
+        let words = Vec::from_iter(self.words.iter().map(String::as_str));
+        let undoes = |word: &&str| DOWN.contains(word) || UNDO.contains(word);
+        let is_known = |word: &&str| undoes(word) || FILLERS.contains(word);
+        match words[..] {
+            ["migrate" | "goose", "down", ..] | ["create", "above", "drop", "below"] => true,
+            _ => words.iter().any(undoes) && words.iter().all(is_known),
+        }
+    }
+}
+
+/// Returns the marker of a down section that has statements.
+pub(super) fn find(script: &str) -> Option<&str> {
+    let comments = between_statements(script);
+    let ups = BTreeSet::from_iter(comments.iter().filter_map(|it| it.words_before(&UP)));
+    let mut open: Option<&Comment<'_>> = None;
+    for comment in &comments {
+        let down = comment.words_before(&DOWN);
+        let up = comment.words_before(&UP);
+        if comment.is_known_marker() || down.is_some_and(|start| ups.contains(start)) {
+            open = open.or(Some(comment));
+        } else if up.is_some() && up == open.and_then(|marker| marker.words_before(&DOWN)) {
+            open = None;
+        }
+        if let Some(marker) = open
+            && comment.precedes_statement
+        {
+            return Some(marker.text);
+        }
+    }
+    None
+}
+
+fn between_statements(script: &str) -> Vec<Comment<'_>> {
+    let mut comments = Vec::new();
+    let (mut end, mut is_between) = (0, true);
+    for token in tokens(script) {
+        let gap = &script[end..offset(script, token)];
+        end = offset(script, token) + token.len();
+        if is_between || gap.contains(BREAKPOINT) {
+            comments.extend(split(gap));
+        }
+        is_between = token == ";";
+        if let Some(last) = comments.last_mut() {
+            last.precedes_statement |= !is_between;
+        }
+    }
+    comments
+}
+
+/// Returns the comments in the text between two tokens.
+fn split(gap: &str) -> Vec<Comment<'_>> {
+    let mut comments = Vec::new();
+    let mut rest = gap;
+    while let Some(start) = rest.find(['-', '/']) {
+        rest = &rest[start..];
+        let terminator = if rest.starts_with('-') { "\n" } else { "*/" };
+        let (text, after) = rest.split_once(terminator).unwrap_or((rest, ""));
+        let words = text.split(|it: char| !it.is_alphanumeric());
+        let words = words.filter(|word| !word.is_empty());
+        comments.push(Comment {
+            text,
+            words: words.map(str::to_ascii_lowercase).collect(),
+            precedes_statement: false,
+        });
+        rest = after;
+    }
+    comments
+}
