@@ -107,7 +107,7 @@ pub use origin::Origin;
 pub use owner::{Grant, Owner, Provenance};
 pub use plan::{Goal, Plan};
 pub use redact::redact_url;
-pub use restore::{Restored, restore, restore_goal};
+pub use restore::{Restored, link_target, restore, restore_goal};
 #[cfg(feature = "places")]
 pub use secret::Secret;
 pub use sqlite::{

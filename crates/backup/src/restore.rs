@@ -30,6 +30,9 @@ const REPLANS_MAX: u32 = 16;
 /// Maximum number of bytes of consecutive pages that are combined into one write.
 const WRITE_BYTES: usize = 1 << 20;
 
+/// Maximum number of symbolic links in a row, as on Linux.
+const LINKS_MAX: usize = 40;
+
 /// Suffixes of the auxiliary files that SQLite may leave next to a database.
 const AUXILIARY_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
@@ -50,6 +53,7 @@ impl Restored {
     /// Returns a database without pages, which is to be moved to `to`.
     #[doc(hidden)]
     pub fn empty(to: PathBuf) -> Result<Self, BackupError> {
+        let to = link_target(&to)?;
         let file = crate::store::create_temp_file(parent_directory(&to), "empty");
         Ok(Self {
             file: file.map_err(local(&to))?,
@@ -101,6 +105,21 @@ impl Restored {
     }
 }
 
+/// Returns the file that SQLite would open or create for `path`, which may be a symbolic link.
+#[doc(hidden)]
+pub fn link_target(path: &Path) -> Result<PathBuf, BackupError> {
+    let mut target = path.to_owned();
+    for _ in 0..=LINKS_MAX {
+        if !target.is_symlink() {
+            return Ok(target);
+        }
+        let next = fs::read_link(&target).map_err(local(&target))?;
+        target = target.with_file_name("").join(next);
+    }
+    let error = io::Error::other("too many levels of symbolic links");
+    Err(local(path)(error))
+}
+
 /// Returns the directory that contains `file`.
 pub(crate) fn parent_directory(file: &Path) -> &Path {
     let directory = file
@@ -132,7 +151,7 @@ fn check_target_absent(to: &Path) -> Result<(), BackupError> {
 }
 
 /// Restores `plan` into a temporary file in the directory of `to`. The database always ends with
-/// the last transaction of `plan`.
+/// the last transaction of `plan`. If `to` is a symbolic link, its target is restored.
 ///
 /// # Errors
 ///
@@ -161,6 +180,7 @@ pub async fn restore_goal(
 ) -> Result<Restored, BackupError> {
     let runtime = tokio::runtime::Handle::current();
     let blocking = move || {
+        let to = link_target(&to)?;
         let name = to
             .file_name()
             .unwrap_or_default()

@@ -7,6 +7,7 @@
 
 use super::checksum::hash_page;
 use crate::error::{BackupError, local};
+use crate::restore::link_target;
 use crate::restore::{Restored, parent_directory};
 use crate::store::sync_directory;
 use crate::succession::RestoreRecord;
@@ -91,7 +92,10 @@ pub(super) fn remove_restore(database: &Path) -> Result<(), BackupError> {
 
 /// Returns the path of a hidden file next to the database, which `rm app.db*` doesn't remove.
 fn sibling(database: &Path, suffix: &str) -> PathBuf {
-    let database = fs::canonicalize(database).unwrap_or_else(|_| database.to_owned());
+    // Before a restore, a link's target doesn't exist. Opening the database reports a broken link.
+    let database = fs::canonicalize(database)
+        .or_else(|_| link_target(database))
+        .unwrap_or_else(|_| database.to_owned());
     let mut name = OsString::from(".");
     name.push(database.file_name().unwrap_or_default());
     name.push(suffix);

@@ -323,6 +323,39 @@ fn unavailable_goals_fail_with_a_specific_error() {
     });
 }
 
+#[cfg(unix)]
+#[test]
+fn restore_writes_the_target_of_a_symbolic_link() {
+    run(async {
+        let mut backup = TestBackup::new().await;
+        backup.change(2, &[(2, 1)]).await;
+        let path = |name: &str| backup.directory.path().join(name);
+        fs::create_dir(path("volume")).unwrap();
+        std::os::unix::fs::symlink("volume/data.db", path("second.db")).unwrap();
+        std::os::unix::fs::symlink(path("second.db"), path("app.db")).unwrap();
+        std::os::unix::fs::symlink("loop.db", path("loop.db")).unwrap();
+        let restore_to = async |name, replace| {
+            let plan = Plan::find(&backup.store, Goal::Newest).await?;
+            let restored = restore(backup.store.clone(), plan, path(name)).await?;
+            restored.persist(replace)
+        };
+
+        restore_to("app.db", false).await.unwrap();
+        assert_eq!(fs::read(path("volume/data.db")).unwrap(), backup.states[1]);
+
+        fs::write(path("volume/data.db"), "damaged").unwrap();
+        fs::write(path("volume/data.db-wal"), "left over").unwrap();
+        restore_to("app.db", false).await.unwrap_err();
+        restore_to("app.db", true).await.unwrap();
+        assert!(path("app.db").is_symlink());
+        assert_eq!(fs::read(path("volume/data.db")).unwrap(), backup.states[1]);
+        assert!(!path("volume/data.db-wal").exists());
+
+        let error = restore_to("loop.db", true).await.unwrap_err();
+        assert!(error.to_string().contains("symbolic links"), "{error}");
+    });
+}
+
 /// Corrupts, truncates and deletes each file in turn.
 #[test]
 fn restore_names_the_damaged_file_and_leaves_no_output() {

@@ -451,6 +451,23 @@ fn a_restore_that_found_no_backup_does_not_grant_a_later_one() {
 }
 
 #[test]
+fn a_link_to_a_new_volume_is_restored_and_continues_the_backup() {
+    let (site, mut owner) = Site::with_owner(Method::Standalone);
+    owner.stop(0);
+    let path = |name| site.directory.path().join(name);
+    let (link, target) = (path("link.db"), path("volume/app.db"));
+    std::os::unix::fs::symlink("volume/app.db", &link).unwrap();
+    let backup = format!("file://{}", text(&site.backup()));
+    let command = ["restore", "-if-db-not-exists", "-o", text(&link), &backup];
+    assert_eq!(sqlrep(&command, "").code, Some(0));
+    assert!(link.is_symlink() && target.is_file());
+    let before = site.rows().unwrap();
+    insert(&link, 77);
+    assert_eq!(site.replicate(&link), 0);
+    assert_eq!(site.rows().unwrap(), format!("{before},77"));
+}
+
+#[test]
 fn an_empty_file_that_prevents_a_restore_does_not_replace_the_backup() {
     let (site, mut owner) = Site::with_owner(Method::Standalone);
     owner.stop(0);

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use serde_json::json;
 use sqlrep_backup::{
     BackupError, Database, Destination, Goal, Owner, Plan, Provenance, Restored, Store, Txid,
-    log_index_warning, record_empty_restore, record_restore, redact_url, restore_goal,
+    link_target, log_index_warning, record_empty_restore, record_restore, redact_url, restore_goal,
 };
 use sqlrep_env::Env;
 use sqlrep_server::{Mount, Signals};
@@ -95,6 +95,7 @@ async fn follow_until_signal(
 ) -> Result<(), BackupError> {
     let started = logging::start(LogFormat::Text, logging::LEVEL_QUIET);
     started.map_err(|what| BackupError::Settings { what })?;
+    let to = &link_target(to)?;
     let followed = Followed::open(place, &arguments.address, to).await?;
     let mut signals = Signals::listen().map_err(os_error)?;
     create_parent(to)?;
@@ -256,6 +257,7 @@ fn record_empty_start(database: &Path) {
 
 /// Creates the missing directories above `file`. Like the database, they are private.
 fn create_parent(file: &Path) -> Result<(), BackupError> {
+    let file = link_target(file)?;
     let Some(parent) = file.parent() else {
         return Ok(());
     };
