@@ -45,8 +45,8 @@ pub enum Rules {
     /// A DROP TABLE can be marked to run without foreign key enforcement. The rows that refer to a
     /// dropped table are checked for a warning in the log.
     V9,
-    /// Execution is the same as in `V9`. A cluster whose members all support this version can
-    /// expire idempotency keys by age.
+    /// A `vec0` table rejects a vector with NaN or infinity. A cluster whose members all support
+    /// this version can expire idempotency keys by age.
     #[default]
     V10,
 }

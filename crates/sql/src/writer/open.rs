@@ -162,6 +162,7 @@ fn built_ins(role: Role, rules: Rules) -> BuiltIns {
     match role {
         _ if rules < Rules::V7 => BuiltIns::None,
         Role::Writer if rules == Rules::V7 => BuiltIns::DeterministicV7,
+        Role::Writer if rules < Rules::V10 => BuiltIns::DeterministicV8,
         Role::Writer => BuiltIns::Deterministic,
         _ => BuiltIns::All,
     }

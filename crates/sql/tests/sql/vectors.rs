@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, transaction, untimed};
 use crate::sessions::{attempt, commit, draft, run};
-use sqlrep_sql::{Outcome, ReadLimits, Request, SqlSettings, Value};
+use sqlrep_sql::{Outcome, ReadLimits, Request, Rules, SqlSettings, Value};
 use sqlrep_vfs::MemoryPool;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -158,6 +158,36 @@ fn invalid_statements_are_rejected_and_change_nothing() {
         let left = "SELECT group_concat(name) FROM sqlite_schema";
         assert_eq!(fixture.text(left), "sqlite_sequence");
     }
+}
+
+#[test]
+fn version_10_stores_only_finite_vectors() {
+    let (nan, infinity) = ("x'0000c07f00000000'", "x'00000000000080ff'");
+    for mut fixture in Fixture::both(&SqlSettings::default()).map(filled) {
+        for vector in [nan, infinity, "'[0, 1e39]'", "vec_normalize('[0, 0]')"] {
+            for sql in [
+                format!("INSERT INTO v VALUES (4, {vector}, 'a', 'a')"),
+                format!("UPDATE v SET e = {vector}"),
+            ] {
+                let message = fixture.error(&sql).message;
+                assert_eq!(message, "invalid vector: it contains NaN or infinity");
+            }
+        }
+        fixture.run("INSERT INTO v VALUES (4, '[3.4e38, -1e-45]', 'a', 'a')");
+        fixture.run("CREATE VIRTUAL TABLE w USING vec0(a int8[8], b bit[64])");
+        fixture.run(&format!(
+            "INSERT INTO w (a, b) VALUES (vec_int8({nan}), vec_bit({nan}))"
+        ));
+    }
+
+    let mut fixture = filled(Fixture::new());
+    for (id, rules) in [(7, Rules::V7), (9, Rules::V9)] {
+        fixture.writer.begin_entry_under(rules);
+        fixture.run(&format!("INSERT INTO v VALUES ({id}, {nan}, 'a', 'a')"));
+    }
+    fixture.writer.begin_entry_under(Rules::V10);
+    fixture.run("UPDATE v SET label = 'old' WHERE id = 9; DELETE FROM v WHERE id = 7");
+    assert_eq!(fixture.text("SELECT id FROM v WHERE label = 'old'"), "9");
 }
 
 #[test]

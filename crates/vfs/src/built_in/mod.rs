@@ -41,6 +41,9 @@ pub enum BuiltIns {
     /// Like `Deterministic`, with REGEXP as in version 7 of the execution rules.
     #[doc(hidden)]
     DeterministicV7,
+    /// Like `Deterministic`, but a table can store NaN, as in versions 8 and 9 of the rules.
+    #[doc(hidden)]
+    DeterministicV8,
 }
 
 /// Adds the math functions, REGEXP and sqlite-vec to a connection that this crate did not open.
@@ -79,7 +82,11 @@ pub(crate) fn install(
     };
     regexp::install(sqlite, version)?;
     vector_functions::install(sqlite, deterministic)?;
-    vector_tables::install(sqlite, deterministic, partial_write)
+    let stores_nan = matches!(
+        built_ins,
+        BuiltIns::DeterministicV7 | BuiltIns::DeterministicV8
+    );
+    vector_tables::install(sqlite, deterministic, stores_nan, partial_write)
 }
 
 /// Samples what depends on the build: the Unicode version (digits from versions 16 and 17),

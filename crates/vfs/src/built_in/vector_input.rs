@@ -26,6 +26,32 @@ pub(super) fn check_vector(value: ValueRef<'_>) -> Result<(), String> {
     }
 }
 
+/// Checks a vector of floats that a table will store. A row with NaN can win every search.
+pub(super) fn check_finite(value: ValueRef<'_>) -> Result<(), String> {
+    let is_finite = match value {
+        ValueRef::Blob(bytes) => {
+            let mut elements = bytes.as_chunks().0.iter();
+            elements.all(|element| f32::from_ne_bytes(*element).is_finite())
+        }
+        ValueRef::Text(text) => {
+            let mut numbers = text.split(|byte| b"[], \t\n\r".contains(byte));
+            !numbers.any(overflows)
+        }
+        _ => true,
+    };
+    match is_finite {
+        true => Ok(()),
+        false => Err("invalid vector: it contains NaN or infinity".to_owned()),
+    }
+}
+
+/// sqlite-vec parses a double, and converts it without a check of its range.
+#[allow(clippy::cast_possible_truncation, reason = "it is that conversion")]
+fn overflows(number: &[u8]) -> bool {
+    let parsed = String::from_utf8_lossy(number).parse::<f64>();
+    parsed.is_ok_and(|number| (number as f32).is_infinite())
+}
+
 /// Whether every C library parses the text alike. They differ for NaN, and in the error for a
 /// missing number. sqlite-vec itself rejects text that isn't an array.
 fn is_portable(text: &[u8]) -> bool {
@@ -40,9 +66,14 @@ fn is_portable(text: &[u8]) -> bool {
 /// The columns of a `vec0` table that need checks.
 #[derive(Default)]
 pub(super) struct Columns {
-    /// The positions of the vector columns among the columns other than the primary key.
-    pub(super) vectors: Vec<usize>,
+    pub(super) vectors: Vec<VectorColumn>,
     pub(super) has_text_key: bool,
+}
+
+pub(super) struct VectorColumn {
+    /// The position among the columns other than the primary key.
+    pub(super) position: usize,
+    pub(super) has_floats: bool,
 }
 
 /// Checks the arguments of `vec0`.
@@ -75,7 +106,12 @@ pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
                     "vector columns must be among the first {VECTOR_POSITIONS} columns"
                 ));
             }
-            columns.vectors.push(position);
+            // sqlite-vec compares only the start of a vector's type.
+            let kind = words.get(1).unwrap_or(&"").to_ascii_lowercase();
+            columns.vectors.push(VectorColumn {
+                position,
+                has_floats: kind.starts_with("float") || kind.starts_with("f32"),
+            });
         } else if is(2, "primary") && !is(2, "partition") && is(3, "key") {
             columns.has_text_key = is(1, "text");
             continue;

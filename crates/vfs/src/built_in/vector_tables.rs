@@ -17,7 +17,7 @@
 //! All `x_` functions require the arguments that <https://sqlite.org/vtab.html> specifies.
 
 use super::library;
-use super::vector_input::{Columns, check_vector, parse_columns};
+use super::vector_input::{Columns, check_finite, check_vector, parse_columns};
 use crate::meter::with_overdraft;
 use rusqlite::ffi::{self, sqlite3_module, sqlite3_value, sqlite3_vtab, sqlite3_vtab_cursor};
 use rusqlite::types::ValueRef;
@@ -76,6 +76,7 @@ static VEC0: sqlite3_module = sqlite3_module {
 struct Registered {
     methods: &'static sqlite3_module,
     deterministic: bool,
+    stores_nan: bool,
     partial_write: Arc<AtomicBool>,
 }
 
@@ -111,6 +112,7 @@ enum Failure {
 pub(super) fn install(
     sqlite: &Connection,
     deterministic: bool,
+    stores_nan: bool,
     partial_write: &Arc<AtomicBool>,
 ) -> rusqlite::Result<()> {
     let library = library::modules()?;
@@ -124,6 +126,7 @@ pub(super) fn install(
         let data = Box::into_raw(Box::new(Registered {
             methods,
             deterministic,
+            stores_nan,
             partial_write,
         }));
         // SAFETY: the connection is open and the module is static. SQLite calls `x_unregister`
@@ -226,7 +229,7 @@ impl Argument {
         (kind == ffi::SQLITE_INTEGER || is_whole).then_some(integer)
     }
 
-    fn check_vector(self) -> Result<(), Failure> {
+    fn check(self, check: fn(ValueRef<'_>) -> Result<(), String>) -> Result<(), Failure> {
         let kind = self.kind();
         let first = match kind {
             // SAFETY: the value is valid, and keeps its type.
@@ -246,7 +249,7 @@ impl Argument {
             ffi::SQLITE_TEXT => ValueRef::Text(bytes),
             _ => ValueRef::Blob(bytes),
         };
-        check_vector(value).map_err(Failure::Rejected)
+        check(value).map_err(Failure::Rejected)
     }
 }
 
@@ -486,9 +489,15 @@ unsafe extern "C" fn x_update(
     // SAFETY: SQLite passes `count` values.
     let arguments: &[Argument] = unsafe { array(values.cast(), count) };
     let update = |table: &Table| {
-        let positions = table.columns.vectors.iter();
-        let mut vectors = positions.filter_map(|at| arguments.get(KEY_ARGUMENTS + at));
-        vectors.try_for_each(|vector| vector.check_vector())?;
+        for column in &table.columns.vectors {
+            let Some(vector) = arguments.get(KEY_ARGUMENTS + column.position) else {
+                continue;
+            };
+            vector.check(check_vector)?;
+            if column.has_floats && !table.module.stores_nan {
+                vector.check(check_finite)?;
+            }
+        }
         if let [old, _, new, ..] = arguments
             && !table.columns.has_text_key
             && old.kind() != ffi::SQLITE_NULL
@@ -616,7 +625,7 @@ unsafe extern "C" fn x_filter(
             .first()
             .filter(|_| search.is_some() || steps.is_none())
         {
-            vector.check_vector()?;
+            vector.check(check_vector)?;
         }
         let mut described = search.unwrap_or_default().chunks(4).zip(arguments);
         // `[` marks an IN list of keys.
