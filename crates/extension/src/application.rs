@@ -61,6 +61,9 @@ pub(crate) trait ApplicationConnection {
     /// SQLite calls the file's methods meanwhile, so the session must not be in use.
     fn execute(&self, sql: &str) -> Result<String, i32>;
 
+    /// Returns whether this file is the one that a VACUUM INTO writes.
+    fn is_vacuum_output(&self) -> bool;
+
     /// Logs a warning about this file, once in each process.
     fn warn(&self, message: &str);
 }

@@ -29,6 +29,8 @@ pub(crate) struct Session {
     holds_writer: bool,
     /// The statements that were running when the connection last lost its turn at the writer.
     outdated: Option<u64>,
+    /// Whether the busy handler is known to sleep through SQLite, as that of a timeout does.
+    sleeps_in_sqlite: bool,
     /// The process that began the write transaction.
     writing_process: Owner,
     /// Whether the last commit preceded SQLite's own commit point, which SQLite has yet to reach.
@@ -77,6 +79,7 @@ impl Session {
             validity: CacheValidity::default(),
             holds_writer: false,
             outdated: None,
+            sleeps_in_sqlite: false,
             writing_process: Owner::current(),
             is_commit_early: false,
             is_opening: true,
@@ -125,8 +128,8 @@ impl Session {
     }
 
     pub(crate) fn lock(&mut self, lock: Lock, host: &dyn ApplicationConnection) -> Result<()> {
-        let busy_handler = || host.call_busy_handler();
         if self.snapshot.is_none() {
+            self.explain_vacuum_into(host);
             // The shell's commands, such as `.dump`, read in transactions of their own, and don't
             // all report that they failed to get a lock.
             let is_immediate = self.client.marker.begin == BeginMode::Immediate
@@ -149,18 +152,44 @@ impl Session {
         // A change of the journal mode commits nothing, so it must not compete with writers. If the
         // transaction has other changes after all, the node obtains the writer for its commit.
         if lock == Lock::Write && !self.holds_writer && !host.is_setting_journal_mode() {
-            let base = self.snapshot.as_ref().and_then(Snapshot::base);
-            // Waiting is futile after a read, because the transaction ahead will outdate it.
-            let is_futile = host.has_read() && host.knows_schema();
-            let handler = (!is_futile).then_some(&busy_handler as &dyn Fn() -> bool);
-            let reserved = (self.client).reserve(Some(base.ok_or(Error::Outdated)?), handler);
-            if matches!(reserved, Err(Error::Outdated)) && !is_futile {
-                self.outdated = Some(host.running_statements());
-            }
-            reserved?;
+            self.reserve(host)?;
             self.start_writing();
         }
         Ok(())
+    }
+
+    /// Obtains the writer for the open transaction.
+    fn reserve(&mut self, host: &dyn ApplicationConnection) -> Result<()> {
+        let base = self.snapshot.as_ref().and_then(Snapshot::base);
+        let base = Some(base.ok_or(Error::Outdated)?);
+        // Waiting is futile after a read, because the transaction ahead will outdate it.
+        if host.has_read() && host.knows_schema() {
+            return self.client.reserve(base, None);
+        }
+        // After a wait, SQLite calls the handler once more to restart the outdated transaction.
+        // That is harmless if its sleep can be skipped. For any other handler, the restart comes
+        // first and the wait second, so that it isn't called while the writer is free.
+        let waits = self.sleeps_in_sqlite || host.has_read();
+        let handler = || waits && host.call_busy_handler();
+        let reserved = self.client.reserve(base, Some(&handler));
+        match reserved {
+            Err(Error::Busy) if !waits => sleep::skip_next(),
+            Err(Error::Outdated) => {}
+            _ => return reserved,
+        }
+        self.outdated = Some(host.running_statements());
+        reserved
+    }
+
+    /// SQLite reports a lack of memory if it can't set the page size of VACUUM's output.
+    fn explain_vacuum_into(&self, host: &dyn ApplicationConnection) {
+        let page_size = self.client.welcome.as_ref().map(|it| it.page_size);
+        if page_size.is_some_and(|size| size != DEFAULT_PAGE_SIZE) && host.is_vacuum_output() {
+            host.warn(
+                "VACUUM INTO a mount fails with \"out of memory\" unless the cluster's page size \
+                 is 4096; use SQLite's backup API, or an ordinary file and `sqlrep load`",
+            );
+        }
     }
 
     /// Checks that the transaction still has the writer, if another file will commit first. SQLite
@@ -189,6 +218,9 @@ impl Session {
     /// Obtains the writer, of which the node may have made an offer, and begins a transaction.
     fn begin_writing(&mut self, has_offer: bool, host: &dyn ApplicationConnection) -> Result<()> {
         let level = level_of_retry();
+        if has_offer {
+            self.sleeps_in_sqlite = level.is_some();
+        }
         // Another file could commit rows of an undecided commit, whatever becomes of this one.
         let begin_chained = |client: &mut Client| match host.has_only_main() {
             true => client.begin_writing(level),

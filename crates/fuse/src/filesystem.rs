@@ -33,6 +33,21 @@ pub(crate) struct ViewFilesystem {
     handles: AtomicU64,
 }
 
+/// Says why a program failed to create the file `name` in the mount.
+fn explain_creation(name: &OsStr) -> &'static str {
+    match name.to_string_lossy().contains("-mj") {
+        true => {
+            "a transaction can't change two attached files that have rollback journals, because \
+             SQLite needs a super-journal next to the mount; put them in WAL mode, or change them \
+             in separate transactions"
+        }
+        false => {
+            "a program failed to create a file in the mount's internal directory, which PRAGMA \
+             database_list reports; give it a path in the database's own directory"
+        }
+    }
+}
+
 /// Logs a request. The log shows what an unknown SQLite does, and tests count its lines.
 macro_rules! note {
     ($name:literal, $($value:expr),*) => {
@@ -297,6 +312,7 @@ impl Filesystem for ViewFilesystem {
     ) {
         note!("create", name);
         let Ok(node @ Node::File(_, Kind::Wal | Kind::Journal)) = self.resolve(parent, name) else {
+            tracing::warn!(?name, "{}", explain_creation(name));
             return reply.error(Errno::EPERM);
         };
         let (handle, flags) = self.handle(node);

@@ -182,6 +182,13 @@ impl ApplicationConnection for Connection {
         (self.db()).is_some_and(|db| has_begun(db) && !self.is_vacuuming(db))
     }
 
+    fn is_vacuum_output(&self) -> bool {
+        self.db().is_some_and(|db| {
+            let last = self.schemas(db).last();
+            self.is_vacuuming(db) && last.is_some_and(|schema| self.is_own(db, schema))
+        })
+    }
+
     fn call_busy_handler(&self) -> bool {
         let Some(BusyHandler {
             function: Some(function),

@@ -18,6 +18,8 @@ use crate::markers::OpenMarker;
 use crate::pragma::{Action, Pragmas};
 use crate::session::{Lock, Session};
 
+const FCNTL_CHUNK_SIZE: c_int = 6;
+const FCNTL_PERSIST_WAL: c_int = 10;
 const FCNTL_VFSNAME: c_int = 12;
 const FCNTL_PRAGMA: c_int = 14;
 const FCNTL_BUSYHANDLER: c_int = 15;
@@ -70,6 +72,8 @@ pub(super) struct Database {
     /// Empty during a call. A panic drops the session, which releases everything on the node and
     /// makes all later calls fail.
     session: Cell<Option<Box<Session>>>,
+    /// The value of `FCNTL_PERSIST_WAL`, which has no effect, because there is no WAL file.
+    persists_wal: Cell<bool>,
     _open: OpenMarker,
 }
 
@@ -80,6 +84,7 @@ impl Database {
             connection: Connection::new(api, name, path),
             pragmas: Pragmas::default(),
             session: Cell::new(Some(Box::new(session))),
+            persists_wal: Cell::new(false),
             _open: OpenMarker::new(path),
         }
     }
@@ -221,6 +226,16 @@ impl Methods for Database {
             }
             // SAFETY: The argument has this type.
             FCNTL_MMAP_SIZE => unsafe { argument.cast::<i64>().write(0) },
+            // The node allocates the file's space.
+            FCNTL_CHUNK_SIZE => {}
+            FCNTL_PERSIST_WAL => {
+                // SAFETY: The argument has this type.
+                let value = unsafe { &mut *argument.cast::<c_int>() };
+                match *value {
+                    ..0 => *value = c_int::from(self.persists_wal.get()),
+                    new => self.persists_wal.set(new != 0),
+                }
+            }
             FCNTL_VFSNAME => {
                 let name = self.api.allocate("sqlrep");
                 // SAFETY: The argument has this type.

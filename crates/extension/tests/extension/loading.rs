@@ -152,6 +152,17 @@ fn another_vfs_can_borrow_the_methods_of_the_default() {
 }
 
 #[test]
+fn file_controls_that_tune_storage_respond_as_for_a_file() {
+    let (node, library) = (Node::start(), Library::new());
+    let marker = node.marker("app.db", |_| {});
+    for path in [marker.with_file_name("local.db"), marker] {
+        let mut python = library.preloaded("python3");
+        python.args(["-c", include_str!("file_controls.py")]);
+        assert_eq!(output(python.arg(path)), "0 65536\n0 0\n0 1\n0 1\n");
+    }
+}
+
+#[test]
 fn thread_can_be_cancelled_while_it_opens_a_file() {
     let library = Library::new();
     let program = library.path().with_file_name("cancel");

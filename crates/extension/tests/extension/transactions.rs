@@ -1,6 +1,6 @@
 //! Concurrent and large transactions, and the number of round trips.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use rusqlite::ffi::{SQLITE_BUSY, SQLITE_BUSY_SNAPSHOT};
 use sqlrep_pages_wire::{BeginMode, Level, OFFER_TIME};
@@ -65,6 +65,35 @@ fn writers_wait_in_the_applications_handler_and_keep_their_turn() {
         node.wait_until(|shared| shared.claims() == 2 && WAS_CALLED.load(Ordering::SeqCst));
         holder.run("COMMIT");
     });
+    assert_eq!(holder.run("SELECT v FROM t"), "holder;waiter");
+}
+
+#[test]
+fn a_handler_that_allows_one_retry_gets_the_free_writer() {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    static MAY_RETRY: AtomicBool = AtomicBool::new(false);
+    let node = Node::start();
+    let marker = node.marker("app.db", |_| {});
+    let holder = Bundled.open(&marker);
+    holder.run("CREATE TABLE t (v); BEGIN; INSERT INTO t VALUES ('holder')");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut waiter = rusqlite::Connection::open(&marker).unwrap();
+            let handler = |earlier_calls| {
+                CALLS.fetch_add(1, Ordering::SeqCst);
+                while !MAY_RETRY.load(Ordering::SeqCst) {
+                    std::thread::yield_now();
+                }
+                earlier_calls == 0
+            };
+            waiter.busy_handler(Some(handler)).unwrap();
+            Connection::Bundled(waiter).run("INSERT INTO t VALUES ('waiter')");
+        });
+        node.wait_until(|_| CALLS.load(Ordering::SeqCst) == 1);
+        holder.run("COMMIT");
+        MAY_RETRY.store(true, Ordering::SeqCst);
+    });
+    assert_eq!(CALLS.load(Ordering::SeqCst), 1);
     assert_eq!(holder.run("SELECT v FROM t"), "holder;waiter");
 }
 

@@ -1,5 +1,6 @@
 //! The warnings of the preloaded library about data that isn't where a program believes.
 
+use std::ffi::OsStr;
 use std::os::unix::net::UnixListener;
 
 use crate::application::Library;
@@ -50,6 +51,30 @@ fn sqlite_that_bypasses_the_library_names_the_mount_command() {
     let lines = warnings("python3", script);
     assert_eq!(lines.len(), 1, "{lines:?}");
     assert!(lines[0].contains("`sqlrep mount`"), "{lines:?}");
+}
+
+#[test]
+fn vacuum_into_a_mount_names_the_page_size_as_the_cause() {
+    let (node, library) = (Node::with_page_size(8192), Library::new());
+    let script = "import sqlite3, sys\n\
+                  db = sqlite3.connect(sys.argv[1], isolation_level=None)\n\
+                  db.execute('CREATE TABLE IF NOT EXISTS t(v)')\n\
+                  db.execute('VACUUM INTO ?', sys.argv[2:])";
+    let marker = node.marker("app.db", |_| {});
+    let vacuum = |from: &OsStr, to: &OsStr| {
+        let mut python = library.preloaded("python3");
+        python.args(["-c", script]).args([from, to]);
+        let output = python.env("SQLREP_LIBRARY_LOG", "1").output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let errors = vacuum(":memory:".as_ref(), marker.as_ref());
+    assert!(errors.contains("page size is 4096"), "{errors}");
+    assert!(errors.contains("MemoryError"), "{errors}");
+    let copy = tempfile::tempdir().unwrap();
+    assert_eq!(
+        vacuum(marker.as_ref(), copy.path().join("copy").as_ref()),
+        ""
+    );
 }
 
 #[test]

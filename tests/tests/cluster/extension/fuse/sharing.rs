@@ -88,6 +88,33 @@ fn daemons_that_start_together_move_a_shared_file_in_once() {
 
 #[test]
 #[ignore = "needs FUSE"]
+fn the_log_says_why_a_file_cannot_be_created_in_the_mount() {
+    let cluster = Mounted::start(&[]);
+    let path = path_on(&cluster, 0);
+    for (sql, cause) in [
+        (
+            "ATTACH 'a' AS a; ATTACH 'b' AS b; BEGIN;
+             CREATE TABLE a.t (x); CREATE TABLE b.t (x); COMMIT",
+            "can't change two attached files",
+        ),
+        (
+            "CREATE TEMP TABLE own AS SELECT file FROM pragma_database_list;
+             VACUUM INTO (SELECT file || '.bak' FROM own)",
+            "the mount's internal directory",
+        ),
+    ] {
+        let script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.argv[2])";
+        let mut command = mount(&cluster, 0, &path, &[]);
+        command.args(["python3", "-c", script]).arg(&path).arg(sql);
+        command.current_dir(path.parent().unwrap());
+        let done = run(command, "");
+        assert!(done.err.contains("unable to open"), "{done:?}");
+        assert!(done.err.contains(cause), "{done:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs FUSE"]
 fn a_helper_mounts_for_the_daemon_and_unmounts_after_it() {
     if Command::new("fusermount3").arg("-V").output().is_err() {
         return;
