@@ -10,6 +10,8 @@ use std::sync::Arc;
 /// The maximum that [`SnapshotSource::next`] allows.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
+pub(super) type StoredReplies = Option<Vec<Option<Bytes>>>;
+
 /// A committed entry.
 pub(super) struct LogEntry {
     pub(super) end: AppliedState,
@@ -40,7 +42,16 @@ impl LogEntry {
     }
 
     /// Applies the entry, and returns the replies that the machine would store for retries.
-    pub(super) fn apply<M: StateMachine>(&self, machine: &M) -> Option<Vec<Option<Bytes>>> {
+    pub(super) fn apply<M: StateMachine>(&self, machine: &M) -> StoredReplies {
+        self.apply_with(machine, || {})
+    }
+
+    /// Like [`apply`](Self::apply), but calls `pause` before `finish`.
+    pub(super) fn apply_with<M: StateMachine>(
+        &self,
+        machine: &M,
+        pause: impl FnOnce(),
+    ) -> StoredReplies {
         let before = machine.applied();
         let applied = self.body.as_ref().map(|body| {
             let (id, skip) = (self.id(), &self.skip[..]);
@@ -52,6 +63,7 @@ impl LogEntry {
             before,
             "only finish may change applied()"
         );
+        pause();
         machine.finish(self.end.clone()).expect("finish failed");
         assert_eq!(
             machine.applied(),
@@ -154,7 +166,9 @@ pub(super) fn transfer<M: StateMachine>(mut source: M::Source, to: &M) -> M::Sin
         ..source.end()
     };
     let mut sink = to.receive(end).expect("receive failed");
+    let mut failure = "complete failed";
     if send_chunks(&mut source, &mut sink, 1) == 1 {
+        failure = "complete failed after seek(1), which must continue with the second chunk";
         // A failed link loses the chunks in flight.
         if !source.awaits_offer() {
             source.next().expect("next failed");
@@ -163,7 +177,7 @@ pub(super) fn transfer<M: StateMachine>(mut source: M::Source, to: &M) -> M::Sin
         source.seek(1).expect("seek failed");
         send_chunks(&mut source, &mut sink, u64::MAX);
     }
-    sink.complete().expect("complete failed");
+    sink.complete().expect(failure);
     sink
 }
 

@@ -1,10 +1,14 @@
 //! The suite for a [`StateMachine`].
 
-use super::replica::{LogEntry, lead, propose, transfer};
+use super::replica::{LogEntry, StoredReplies, lead, propose, transfer};
 use crate::{AppliedState, SnapshotKind, SnapshotSink, SnapshotSource, StateMachine};
 use bytes::Bytes;
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+/// The time after which a read is assumed to wait for `finish`.
+const READ_PATIENCE: Duration = Duration::from_millis(100);
 
 /// Tests the contract of [`StateMachine`]: replication, retries, changes of the leader,
 /// checkpoints, restarts and snapshots. It blocks, so call it from synchronous code.
@@ -12,15 +16,15 @@ use std::sync::Arc;
 /// - `open` must return the machine of the node with this number, which starts empty. A repeated
 ///   number is a restart, before which the suite has dropped that node's machine.
 /// - `request` must return a request that changes the state, given a new number each time.
-/// - `read` must return the applied state, or a digest of it.
+/// - `read` must return the applied state, or a digest of it. It may wait for `finish`.
 ///
 /// # Panics
 ///
 /// Panics with the rule that the machine has broken.
-pub fn state_machine<M: StateMachine, S: PartialEq + Debug>(
+pub fn state_machine<M: StateMachine, S: PartialEq + Debug + Send>(
     mut open: impl FnMut(usize) -> Arc<M>,
     mut request: impl FnMut(u64) -> M::Request,
-    read: impl Fn(&M) -> S,
+    read: impl Fn(&M) -> S + Sync,
 ) {
     let mut cluster = Cluster::start([open(0), open(1)], &mut request, &read);
     cluster.check_decoders();
@@ -45,14 +49,14 @@ struct Cluster<'a, M: StateMachine, S> {
     states: Vec<S>,
     requests: u64,
     request: &'a mut dyn FnMut(u64) -> M::Request,
-    read: &'a dyn Fn(&M) -> S,
+    read: &'a (dyn Fn(&M) -> S + Sync),
 }
 
-impl<'a, M: StateMachine, S: PartialEq + Debug> Cluster<'a, M, S> {
+impl<'a, M: StateMachine, S: PartialEq + Debug + Send> Cluster<'a, M, S> {
     fn start(
         machines: [Arc<M>; 2],
         request: &'a mut dyn FnMut(u64) -> M::Request,
-        read: &'a dyn Fn(&M) -> S,
+        read: &'a (dyn Fn(&M) -> S + Sync),
     ) -> Self {
         for machine in &machines {
             assert_eq!(
@@ -95,7 +99,7 @@ impl<'a, M: StateMachine, S: PartialEq + Debug> Cluster<'a, M, S> {
         let replies = entry.apply(first);
         assert_eq!(
             replies,
-            entry.apply(second),
+            self.apply_during_read(&entry, second),
             "all nodes must store the same replies"
         );
         let state = (self.read)(first);
@@ -109,6 +113,29 @@ impl<'a, M: StateMachine, S: PartialEq + Debug> Cluster<'a, M, S> {
         self.log.push(entry);
         self.states.push(state);
         replies.map(|replies| replies.len())
+    }
+
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the suite never runs in a simulation"
+    )]
+    fn apply_during_read(&self, entry: &LogEntry, machine: &M) -> StoredReplies {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let (read, mut early) = (self.read, None);
+        let replies = std::thread::scope(|scope| {
+            entry.apply_with(machine, || {
+                scope.spawn(move || sender.send(read(machine)).expect("the receiver is alive"));
+                early = receiver.recv_timeout(READ_PATIENCE).ok();
+            })
+        });
+        if let Some(state) = early {
+            assert_eq!(
+                Some(&state),
+                self.states.last(),
+                "an entry must have no visible effect before its finish"
+            );
+        }
+        replies
     }
 
     fn assert_unchanged(&self, rule: &str) {

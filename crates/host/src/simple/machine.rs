@@ -71,8 +71,12 @@ pub trait SimpleMachine: Send + 'static {
     /// nodes' states differ.
     ///
     /// The nodes compare their checksums before the first read after a start, and every second
-    /// while commands are applied. A node that differs from the majority serves no reads until it
-    /// has received the leader's state. A mistake that a majority has made isn't corrected.
+    /// while commands are applied. Once a node is found to differ from the majority, it serves no
+    /// reads until it has received the leader's state. While no majority agrees, neither side does.
+    ///
+    /// This finds a mistake, but doesn't prevent it. Until the next comparison, the node's reads
+    /// are wrong, and so are the replies to all writes if it leads. A mistake that a majority has
+    /// made isn't corrected.
     ///
     /// This is called after every log entry, so keep the value up to date in `apply`, for example
     /// as the XOR of the hashes of all records. It must be the same on every platform and in every

@@ -124,8 +124,7 @@ fn install(from: &Machine, to: &Machine) -> Result<(), MachineError> {
     to.install(sink)
 }
 
-#[test]
-fn the_adapter_passes_the_conformance_suite() {
+fn run_conformance_suite(read: fn(&Machine) -> Option<Vec<u8>>) {
     let disks = [1, 2, 3].map(|seed| Arc::new(SimulatedDisk::new(seed)));
     let open = |node: usize| {
         crate::duties::create_subdirectories(&*disks[node]).unwrap();
@@ -133,8 +132,25 @@ fn the_adapter_passes_the_conformance_suite() {
     };
     // A snapshot has several chunks.
     let request = |number: u64| number.to_le_bytes().repeat(10_000).into();
-    let read = |machine: &Machine| tape(machine).map(|tape| xxhash_rust::xxh3::xxh3_64(&tape));
+    let read = |machine: &Machine| read(machine).map(|tape| xxhash_rust::xxh3::xxh3_64(&tape));
     sqlrep_core::conformance::state_machine(open, request, read);
+}
+
+#[test]
+fn the_adapter_passes_the_conformance_suite() {
+    run_conformance_suite(|machine| {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
+        runtime.block_on(machine.read(|tape| tape.0.clone())).ok()
+    });
+}
+
+/// `tape` doesn't wait for the lock, so its result changes between `prepare` and `finish`.
+#[test]
+#[should_panic(expected = "no visible effect before its finish")]
+fn the_conformance_suite_finds_a_read_that_changes_before_finish() {
+    run_conformance_suite(tape);
 }
 
 #[test]
