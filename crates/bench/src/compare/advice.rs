@@ -44,8 +44,7 @@ impl Advice {
         notes.push(match side {
             PAGE => format!("Statement mode {STATEMENT_MODE_LACKS}"),
             _ => format!(
-                "Page mode can't send a bulk change as its short statement. But statement mode \
-                 {STATEMENT_MODE_LACKS} If you need any of that, choose page mode."
+                "Statement mode {STATEMENT_MODE_LACKS} If you need any of that, choose page mode."
             ),
         });
         Self {
@@ -108,7 +107,14 @@ fn choose(outcomes: &[Outcome]) -> Result<(usize, String), &'static str> {
         .max_by(|a, b| favor(a, side).total_cmp(&favor(b, side)));
     let advantage = best.and_then(|best| describe_advantage(best, side));
     let advantage = advantage.expect("a side with a positive balance has an advantage");
-    Ok((side, format!("it is better overall, above all {advantage}")))
+    let scope = match workloads.len() {
+        1 => "",
+        _ => " if all workloads count equally",
+    };
+    Ok((
+        side,
+        format!("it is better overall{scope}, above all {advantage}"),
+    ))
 }
 
 /// Returns the logarithm of the case's balance in favor of `side`.
@@ -163,8 +169,8 @@ mod tests {
         assert!(small.notes[1].starts_with("Statement mode has no mounts"));
 
         let large = advise(&[("a", Normal, 0.25), ("b", Normal, 2.0)]);
-        let expected = "Use statement mode, because it is better overall, above all for a (4.00x \
-                        the rate).";
+        let expected = "Use statement mode, because it is better overall if all workloads count \
+                        equally, above all for a (4.00x the rate).";
         assert_eq!(large.sentence(), expected);
         assert_eq!(
             large.notes[0],

@@ -68,7 +68,7 @@ impl Outcome {
             weighed.better = balance.better();
             weighed.summary = weighed
                 .better
-                .map_or("about equal", |side| &sides[side])
+                .map_or("about equal overall", |side| &sides[side])
                 .to_owned();
         }
         findings.retain(|finding| !finding.metric.is_latency());
