@@ -4,6 +4,7 @@ use axum::{Json, Router, extract::State, http::StatusCode, routing::get};
 use sqlx::{SqlitePool, sqlite::SqliteConnectOptions};
 use std::{env, error::Error, path::Path};
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
 const USAGE: &str = "usage: notes DIRECTORY HTTP_ADDRESS OWN_ADDRESS ALL,THE,ADDRESSES BACKUP_URL";
 
@@ -35,14 +36,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let pool = SqlitePool::connect_with(SqliteConnectOptions::new().filename(database)).await?;
     // sqlx doesn't lock SQLite for its migrations, and other nodes may be starting too.
     let mut transaction = pool.begin_with("BEGIN IMMEDIATE").await?;
-    sqlx::migrate!().run(&mut *transaction).await?;
+    let mut migrator = sqlx::migrate!("./migrations");
+    // During an upgrade, another node may already have applied newer migrations.
+    migrator.set_ignore_missing(true);
+    migrator.run(&mut *transaction).await?;
     transaction.commit().await?;
 
     let routes = Router::new().route("/notes", get(list).post(add));
     let listener = TcpListener::bind(http).await?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         result = axum::serve(listener, routes.with_state(pool.clone())) => result?,
         result = tokio::signal::ctrl_c() => result?,
+        _ = terminate.recv() => {}
         error = node.failed() => return Err(error.into()),
     }
     pool.close().await;

@@ -78,6 +78,7 @@ pub struct Server {
     addresses: BTreeMap<&'static str, SocketAddr>,
     clients: Handle,
     webhook: Option<Delivery>,
+    mount_obstacles: Vec<watch::Receiver<Option<String>>>,
 }
 
 impl Server {
@@ -85,6 +86,13 @@ impl Server {
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// Returns, for each mount, the reason why it doesn't serve applications.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn mount_obstacles(&self) -> &[watch::Receiver<Option<String>>] {
+        &self.mount_obstacles
     }
 
     /// Returns the address on which the HTTP API listens.
@@ -133,6 +141,7 @@ impl Server {
         let start_http = |socket| sqlrep_http_api::Server::start_with_access(socket, api, &access);
         Self {
             webhook: webhook::start(&node, options),
+            mount_obstacles: Vec::new(),
             node,
             http: sockets.http.map(start_http),
             protocols,
@@ -238,7 +247,7 @@ async fn serve<E: From<ServerError>>(
     node.initial_data()
         .hold_clients(is_loading || !options.mounts.is_empty());
     let alarm = node.panic_alarm().clone();
-    let server = alarm.enter(|| Server::start(node, sockets, &mut options, clients));
+    let mut server = alarm.enter(|| Server::start(node, sockets, &mut options, clients));
     let node = &server.node;
     let mut notify = Box::pin(systemd::report(node.admin(), options.notify_socket.clone()));
     let load = async {
@@ -267,6 +276,7 @@ async fn serve<E: From<ServerError>>(
         return Ok(reset.or(loaded).unwrap_or(stopped)?);
     }
     mounts.serve(node, clients)?;
+    server.mount_obstacles = mounts.obstacles();
     // The node may still reject its own cluster and exit, so it must not acknowledge writes yet.
     node.initial_data().hold_clients(mounts.are_waiting());
     let http = (options.serves_http).then(|| tracing::field::display(&options.http_address));

@@ -168,8 +168,9 @@ impl Builder {
     }
 
     /// Opens the data directory and the ports, or fails with [`Error::Node`]. This doesn't wait for
-    /// other nodes: the first statement or [`Node::ready`] does. Only a new node with `init_from`
-    /// or `restore_from` waits here, without a time limit, until its cluster has the data.
+    /// other nodes: the first statement or [`Node::ready`] does. Only with `init_from` or
+    /// `restore_from` does it wait, without a time limit, until the node knows that its cluster has
+    /// the data. A restart soon after the cluster was formed may need a majority for that.
     pub fn start(self) -> Pending<'static, Node> {
         Box::pin(Node::spawn(move |host| self.run(host)))
     }
@@ -214,8 +215,9 @@ impl Builder {
     /// file. Open it once [`Node::ready`] has returned. It requires page mode.
     ///
     /// The node creates the directory of `path`, a small marker file at `path`, and a socket next
-    /// to it. Keep them outside the data directory. When it starts, it also registers a default VFS
-    /// with the process's SQLite, which passes all other files on to the previous one.
+    /// to it. Keep them outside the data directory, so that the marker prevents a start with an
+    /// empty database if that directory is lost. When it starts, the node also registers a default
+    /// VFS with the process's SQLite, which passes all other files on to the previous one.
     ///
     /// As in WAL mode, a transaction that reads before it writes should use BEGIN IMMEDIATE. A
     /// transaction waits for a failover by itself, so it blocks its thread like slow disk I/O.
@@ -241,7 +243,8 @@ impl Builder {
     }
 
     /// Gives a new cluster the contents of a SQLite file or a SQL script. A cluster that has data
-    /// ignores it. If `file` is also the [`mount`](Self::mount), it is renamed to make room.
+    /// ignores it. If `file` is also the [`mount`](Self::mount), it is renamed to make room. It
+    /// can't be combined with [`restore_from`](Self::restore_from).
     pub fn init_from(mut self, file: impl Into<PathBuf>) -> Self {
         self.data.init_from = Some(file.into());
         self

@@ -24,6 +24,7 @@ impl Database {
 
     /// Replaces the database on all nodes with a SQLite file, atomically. It requires the feature
     /// `server`. This process must not have the file open, because it would lose its locks.
+    /// The keys of [`execute_once`](Self::execute_once) stay used.
     ///
     /// Fails with [`Error::File`] if the file can't be read or isn't a valid database. The database
     /// is unchanged after any error other than [`Error::UnknownOutcome`].

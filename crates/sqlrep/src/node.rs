@@ -91,8 +91,17 @@ impl Node {
 
     /// Waits for up to 30 seconds until the node has joined its cluster and caught up with the
     /// leader. Statements do that too, so this is needed only to find problems early.
+    ///
+    /// Fails with [`Error::Node`] if a mount belongs to another cluster.
     pub fn ready(&self) -> Pending<'_, ()> {
-        self.database().execute_batch("SELECT 1")
+        let caught_up = self.database().execute_batch("SELECT 1");
+        Box::pin(async move {
+            // A node admits no statement until it has compared its markers with its cluster.
+            caught_up.await?;
+            let mut mounts = self.endpoints.mounts.iter();
+            let obstacle = mounts.find_map(|mount| mount.borrow().clone());
+            obstacle.map_or(Ok(()), |why| Err(Error::Node(why)))
+        })
     }
 
     /// Removes the member with this ID from the cluster, for example after its machine was lost.

@@ -27,6 +27,8 @@ pub(crate) struct Endpoints {
     pub(crate) raft: String,
     pub(crate) http: Option<SocketAddr>,
     pub(crate) dqlite: Option<SocketAddr>,
+    /// For each mount, the reason why it doesn't serve the application.
+    pub(crate) mounts: Vec<watch::Receiver<Option<String>>>,
 }
 
 /// The thread's ends of the channels to the application.

@@ -154,6 +154,7 @@ pub(crate) fn run(
         let endpoints = Endpoints {
             http: serves_http.then(|| server.http_address()),
             dqlite: server.protocol_address(Dqlite.name()),
+            mounts: server.mount_obstacles().to_vec(),
             ..Endpoints::default()
         };
         host.serve(server.node(), server.client_runtime(), endpoints)

@@ -220,6 +220,10 @@ impl Mounts {
         (self.markers.iter()).any(|marker| marker.obstacle().borrow().is_some())
     }
 
+    pub(crate) fn obstacles(&self) -> Vec<watch::Receiver<Option<String>>> {
+        self.markers.iter().map(WatchedMarker::obstacle).collect()
+    }
+
     /// Watches the markers. Returns only if the server must stop.
     pub(crate) async fn watch(&mut self, node: &Node, options: &ServerOptions) -> ServerError {
         let paths = self.bound.iter().map(|it| it.files.marker_path()).collect();

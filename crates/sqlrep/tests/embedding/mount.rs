@@ -64,6 +64,31 @@ async fn an_existing_file_moves_in_and_an_empty_directory_cannot_replace_it() {
     assert!(error.contains("the marker belongs to cluster"), "{error}");
 }
 
+/// Such a node keeps running, because the other members may need its vote.
+#[tokio::test]
+async fn a_member_with_the_marker_of_another_cluster_is_not_ready() {
+    let data = tempfile::tempdir().unwrap();
+    let builder = |name| Node::builder(data.path().join(name));
+    let file = data.path().join("app.db");
+    let former = builder("former").mount(&file).start().await.unwrap();
+    former.ready().await.unwrap();
+    let sqlite = Connection::open(&file).unwrap();
+    sqlite.execute_batch(SCHEMA).unwrap();
+    drop(sqlite);
+    former.shutdown().await.unwrap();
+
+    let other = builder("other").start().await.unwrap();
+    let member = || builder("member").join([other.raft_address()]);
+    let joined = member().start().await.unwrap();
+    joined.ready().await.unwrap();
+    let address = joined.raft_address().to_owned();
+    joined.shutdown().await.unwrap();
+    let restarted = member().raft_address(address).mount(&file);
+    let restarted = restarted.start().await.unwrap();
+    let error = restarted.ready().await.unwrap_err().to_string();
+    assert!(error.contains("the marker belongs to cluster"), "{error}");
+}
+
 #[tokio::test]
 async fn statement_mode_has_no_mount() {
     let data = tempfile::tempdir().unwrap();
