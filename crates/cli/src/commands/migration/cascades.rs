@@ -3,7 +3,7 @@
 //! Whether they do depends on the schema and the rows that they meet. So each gets a check that
 //! runs just before it, and fails the migration if the two settings would give different rows.
 
-use super::steps::{Step, literal};
+use super::step::{Step, literal};
 use sqlrep_lexer::{quote, tokens, unquote};
 use std::collections::{BTreeMap, BTreeSet};
 

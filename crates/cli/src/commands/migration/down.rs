@@ -3,7 +3,7 @@
 //! Each tool marks it with its own comment. A comment between two statements is such a marker if it
 //! has only the words of known markers, or if another comment begins alike, with "up" for "down".
 
-use super::text::{BREAKPOINT, offset};
+use super::gaps::{BREAKPOINT, offset};
 use sqlrep_lexer::tokens;
 use std::collections::BTreeSet;
 

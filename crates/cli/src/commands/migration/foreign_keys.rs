@@ -4,7 +4,7 @@
 //! often leave the pragma out of their scripts, or turn it on between two rebuilds.
 
 use super::cascades::{self, NEEDS_KEYS, Rebuilds};
-use super::steps::Step;
+use super::step::Step;
 use sqlrep_lexer::{tokens, unquote};
 use std::collections::BTreeSet;
 

@@ -2,7 +2,8 @@
 
 use super::database::{Database, row, rows};
 use super::layout::{self, position};
-use super::steps::{self, Migration, Step, literal};
+use super::step::{Step, literal};
+use super::steps::{self, Migration};
 use super::transaction::{OUTDATED, Transaction};
 use crate::client::each::Done;
 use serde_json::json;

@@ -7,8 +7,10 @@ mod cascades;
 mod database;
 mod down;
 mod foreign_keys;
+mod gaps;
 mod history;
 mod layout;
+mod step;
 mod steps;
 #[cfg(test)]
 mod tests;

@@ -1,13 +1,10 @@
 //! Turns the script of a migration into the statements of one transactional request.
 
 use super::foreign_keys::ForeignKeys;
+use super::step::{Step, literal};
 use super::text;
 use sqlrep_lexer::{StatementKind, tokens};
 use sqlrep_script::Script;
-
-/// Outside a trigger, only a failing function can make a statement fail on purpose.
-const FAIL: &str = "abs(-9223372036854775807 - min(count(*), 1))";
-pub(super) const FAILURE: &str = "integer overflow";
 
 pub(super) const VIOLATED: &str = "rows violate a foreign key";
 
@@ -16,60 +13,6 @@ pub(super) const VIOLATED: &str = "rows violate a foreign key";
 pub(super) struct Migration {
     pub(super) steps: Vec<Step>,
     pub(super) foreign_keys: ForeignKeys,
-}
-
-pub(super) struct Step {
-    pub(super) sql: String,
-    /// The line of the script, unless the statement was added.
-    line: Option<u64>,
-    /// What it means if the statement fails on purpose.
-    check: Option<&'static str>,
-    /// Whether the statement is needed only if this command turns foreign keys off.
-    guards_override: bool,
-}
-
-impl Step {
-    const fn plain(sql: String, line: Option<u64>) -> Self {
-        Self {
-            sql,
-            line,
-            check: None,
-            guards_override: false,
-        }
-    }
-
-    /// Returns a statement that isn't part of the script.
-    pub(super) fn added(sql: impl Into<String>) -> Self {
-        Self::plain(sql.into(), None)
-    }
-
-    /// Returns a statement that fails if there are any `rows`.
-    pub(super) fn check(rows: &str, line: Option<u64>, meaning: &'static str) -> Self {
-        Self {
-            sql: format!("SELECT {FAIL} FROM {rows}"),
-            line,
-            check: Some(meaning),
-            guards_override: false,
-        }
-    }
-
-    fn guarding_override(self) -> Self {
-        Self {
-            guards_override: true,
-            ..self
-        }
-    }
-
-    pub(super) fn explain(&self, error: &str) -> String {
-        let why = self.check.filter(|_| error == FAILURE).unwrap_or(error);
-        self.line
-            .map_or(why.to_owned(), |line| format!("line {line}: {why}"))
-    }
-}
-
-/// Quotes a string for SQL.
-pub(super) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Returns the name of a pragma in lower case, and its argument.

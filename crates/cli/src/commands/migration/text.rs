@@ -1,11 +1,9 @@
 //! Decodes a script, so that the editor that saved it makes no difference to the database.
 
 use super::down;
+use super::gaps::{BREAKPOINT, offset};
 use sqlrep_lexer::tokens;
 use sqlrep_script::Lines;
-
-/// drizzle-kit ends a statement here, with or without a semicolon.
-pub(super) const BREAKPOINT: &str = "--> statement-breakpoint";
 
 /// [`Lines`] marks a byte that isn't valid UTF-8 with this character.
 const INVALID: char = '\0';
@@ -35,10 +33,6 @@ pub(super) fn decode(file: &[u8]) -> Result<String, String> {
         copied = start + token.len();
     }
     Ok(clean)
-}
-
-pub(super) fn offset(text: &str, part: &str) -> usize {
-    part.as_ptr().addr() - text.as_ptr().addr()
 }
 
 fn locate(text: &str, part: &str, why: &str) -> String {

@@ -2,7 +2,8 @@
 
 use super::database::{Database, row, rows};
 use super::foreign_keys::Check;
-use super::steps::{FAILURE, Migration, Step, VIOLATED};
+use super::step::{FAILURE, Step};
+use super::steps::{Migration, VIOLATED};
 use super::violations::{self, VIOLATED_KEYS, Violations};
 use serde_json::Value;
 

@@ -1,7 +1,8 @@
 //! The form with one script, which keeps a database's progress in `user_version`.
 
 use super::database::{Database, row};
-use super::steps::{self, Migration, Step};
+use super::step::Step;
+use super::steps::{self, Migration};
 use super::transaction::{OUTDATED, Transaction};
 use crate::client::each::Done;
 use serde_json::json;

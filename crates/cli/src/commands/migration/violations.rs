@@ -5,7 +5,7 @@
 //! exists only before or only after the script may have been renamed, so its name is disregarded.
 
 use super::database::{Database, row, rows};
-use super::steps::literal;
+use super::step::literal;
 use serde::Deserialize;
 use serde_json::Value;
 use sqlrep_lexer::quote;
