@@ -13,6 +13,8 @@ TEST_DIRECTORIES = ["test", "ext/fts5/test", "ext/rtree", "ext/session"]
 EXCLUDED = [
     # Fuzzing, damaged files, crashes, injected faults and security features
     r"fuzz|corrupt|crash|malloc|fault|err$|err\d|oom|diskfull|cksumvfs|userauth|secur",
+    # These repeat their tests with failing allocations.
+    r"^(e_fts3|fts3cov|fts3snippet)$",
     # Benchmarks and huge files
     r"speed|soak|perf|^big(file|mmap|sort)",
     # Other programs, platforms and VFSes
