@@ -75,7 +75,9 @@ impl<M: StateMachine> Integrity<M> {
             backoff = BACKOFF;
             failing_since = None;
             if stays_in_service {
-                tokio::time::sleep(ENGINE_INTERVAL).await;
+                // A node that is quarantined meanwhile needs its repair at once.
+                let quarantined = trust.wait_for(|trust| !trust.serves());
+                drop(tokio::time::timeout(ENGINE_INTERVAL, quarantined).await);
             }
         }
     }

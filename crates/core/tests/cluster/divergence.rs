@@ -195,6 +195,28 @@ async fn node_with_another_engine_adopts_the_leaders_state_and_stays_in_service(
     assert_eq!(faulty.machine.installs.load(Ordering::Relaxed), 1);
 }
 
+/// Repairs between engines are a minute apart, which is too long for a node that is out of service.
+#[tokio::test(start_paused = true)]
+async fn quarantine_ends_the_pause_after_a_repair_between_engines() {
+    let (cluster, leader) = three().await;
+    let faulty = others(&cluster, leader)[0];
+    let started = tokio::time::Instant::now();
+    for (repairs, engine) in [(1, 7), (2, 0)] {
+        faulty.machine.engine.store(engine, Ordering::Release);
+        faulty.machine.corrupt();
+        report_mismatch(faulty);
+        cluster.leader().await.push("b").await.unwrap();
+        until("the state is replaced", || {
+            faulty.member.status().counts.repairs == repairs
+        })
+        .await;
+        // The task that requests repairs notices the end of this one.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert!(started.elapsed() < Duration::from_secs(30));
+    assert_eq!(cluster.agreed(3).await, ["a", "b", "b"]);
+}
+
 /// A quarantine persists across a restart, so the node is repaired before it serves requests.
 #[tokio::test(start_paused = true)]
 async fn quarantined_state_is_not_served_after_a_restart() {
