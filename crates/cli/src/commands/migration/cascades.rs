@@ -15,6 +15,10 @@ const INSERTED_TWICE: &str = "the script has dropped a parent of this table. Wit
     them. Pass --foreign-keys=on for a script that restores them, as for Cloudflare D1, or else \
     --foreign-keys=off";
 
+const STILL_THERE: &str = "this statement restores rows that were saved before an earlier migration \
+    dropped their parent, but no cascade has deleted them, as it does with foreign keys on. To \
+    restore them once, delete the table's rows first; to add them, pass --foreign-keys=off";
+
 /// Returns the tokens of a statement, in lower case. Only a keyword equals its plain spelling.
 fn lower_tokens(sql: &str) -> impl Iterator<Item = String> {
     tokens(sql).map(str::to_ascii_lowercase)
@@ -43,61 +47,97 @@ struct Dropped {
     is_after_off: bool,
 }
 
-/// Follows the tables that a script drops and fills.
+/// The checks of one INSERT.
+#[derive(Default)]
+pub(super) struct InsertChecks {
+    /// For the drops of the same script.
+    pub(super) own: Option<Step>,
+    /// For the drops of earlier scripts.
+    pub(super) earlier: Option<Step>,
+}
+
+/// Follows the tables that a series of scripts drop, copy and fill. A moment in that series is the
+/// number of drops before it.
 #[derive(Default)]
 pub(super) struct Rebuilds {
     drops: Vec<Dropped>,
-    /// The number of drops before each table was last created or inserted into.
+    script_began_at: usize,
+    /// When each table was last created or inserted into.
     filled_at: BTreeMap<String, usize>,
-    /// The number of drops before each table was first read.
-    read_at: BTreeMap<String, usize>,
+    /// For each table, the tables whose rows it has received, and when.
+    copies: BTreeMap<String, BTreeMap<String, usize>>,
 }
 
 impl Rebuilds {
+    pub(super) fn begin_script(&mut self) {
+        self.script_began_at = self.drops.len();
+    }
+
     pub(super) fn record_drop(&mut self, name: &str, is_after_off: bool) {
+        self.copies.remove(name);
         let name = name.to_owned();
         self.drops.push(Dropped { name, is_after_off });
     }
 
-    pub(super) fn record_creation(&mut self, name: &str) {
-        self.filled_at.insert(name.to_owned(), self.drops.len());
-    }
-
-    pub(super) fn record_reads(&mut self, sql: &str) {
-        for name in tables_after(sql, &["from", "join"]) {
-            self.read_at.entry(name).or_insert(self.drops.len());
+    /// Records that `sql` creates `table`, or inserts into it.
+    pub(super) fn record_filling(&mut self, table: &str, sql: &str) {
+        let now = self.drops.len();
+        self.filled_at.insert(table.to_owned(), now);
+        for source in sources(sql) {
+            let copied = self.copies.entry(table.to_owned()).or_default();
+            copied.entry(source).or_insert(now);
         }
     }
 
-    /// Returns a check that fails if `sql` inserts into a table that still has rows, although a
-    /// drop would have cascaded to it.
-    pub(super) fn check_insert(&mut self, sql: &str, line: u64) -> Option<Step> {
-        let table = tables_after(sql, &["into"]).next()?;
-        let first = self.filled_at.insert(table.clone(), self.drops.len());
-        let read_at = self.read_at.get(&table);
-        let mut parents = BTreeSet::new();
-        for (at, drop) in self.drops.iter().enumerate().skip(first.unwrap_or(0)) {
-            // D1 ignores the pragma, so a script that saves the rows may expect a cascade anyway.
-            let is_saved = read_at.is_some_and(|read_at| *read_at <= at);
-            if !drop.is_after_off || is_saved {
-                parents.insert(&drop.name);
+    /// Returns checks that fail if `sql` inserts into a table that still has rows, although a drop
+    /// would have cascaded to it.
+    pub(super) fn check_insert(&mut self, sql: &str, line: u64) -> InsertChecks {
+        let Some(table) = tables_after(sql, &["into"]).next() else {
+            return InsertChecks::default();
+        };
+        let restored = sources(sql).filter_map(|copy| self.copies.get_mut(&copy)?.remove(&table));
+        let saved_at = restored.min();
+        let filled_at = self.filled_at.get(&table).copied().unwrap_or(0);
+        self.record_filling(&table, sql);
+
+        let (mut own, mut earlier) = (BTreeSet::new(), BTreeSet::new());
+        // Only an INSERT that restores saved rows can rely on an earlier script or ignore an OFF,
+        // as D1 does.
+        let first = filled_at.max(self.script_began_at.min(saved_at.unwrap_or(usize::MAX)));
+        for (at, drop) in self.drops.iter().enumerate().skip(first) {
+            if at < self.script_began_at {
+                earlier.insert(&drop.name);
+            } else if !drop.is_after_off || saved_at.is_some_and(|saved_at| saved_at <= at) {
+                own.insert(&drop.name);
             }
         }
-        if parents.is_empty() {
-            return None;
+        let check = |rows: String, meaning| Step::check(&rows, Some(line), meaning);
+        InsertChecks {
+            own: surviving_rows(&table, own).map(|rows| check(rows, INSERTED_TWICE)),
+            earlier: surviving_rows(&table, earlier).map(|rows| check(rows, STILL_THERE)),
         }
-        let rows = format!(
-            "(WITH RECURSIVE _sqlrep_ancestors(name) AS (
-                SELECT {} UNION SELECT lower(k.[table])
-                FROM _sqlrep_ancestors a, pragma_foreign_key_list(a.name) k
-                WHERE k.on_delete = 'CASCADE')
-            SELECT 1 FROM _sqlrep_ancestors WHERE name IN ({}) AND EXISTS (SELECT 1 FROM {}))",
-            literal(&table),
-            list(parents),
-            quote(&table),
-        );
-        Some(Step::check(&rows, Some(line), INSERTED_TWICE))
     }
+}
+
+fn sources(sql: &str) -> impl Iterator<Item = String> {
+    tables_after(sql, &["from", "join"])
+}
+
+/// Returns a subquery that has rows if `table` does, and a deletion in `parents` cascades to it.
+fn surviving_rows(table: &str, parents: BTreeSet<&String>) -> Option<String> {
+    if parents.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "(WITH RECURSIVE _sqlrep_ancestors(name) AS (
+            SELECT {} UNION SELECT lower(k.[table])
+            FROM _sqlrep_ancestors a, pragma_foreign_key_list(a.name) k
+            WHERE k.on_delete = 'CASCADE')
+        SELECT 1 FROM _sqlrep_ancestors WHERE name IN ({}) AND EXISTS (SELECT 1 FROM {}))",
+        literal(table),
+        list(parents),
+        quote(table),
+    ))
 }
 
 /// Returns a check that fails if the UPDATE `sql` assigns a key that has an ON UPDATE action.

@@ -2,6 +2,8 @@
 //!
 //! Each tool marks it with its own comment. A comment between two statements is such a marker if it
 //! has only the words of known markers, or if another comment begins alike, with "up" for "down".
+//! After the first statement, so is a heading such as "Rollback: drop the table". Above that
+//! statement, such a heading is a note on how to undo the script.
 
 use super::gaps::{BREAKPOINT, offset};
 use sqlrep_lexer::tokens;
@@ -9,7 +11,6 @@ use std::collections::BTreeSet;
 
 const UP: [&str; 2] = ["up", "ups"];
 const DOWN: [&str; 2] = ["down", "downs"];
-const UNDO: [&str; 3] = ["undo", "rollback", "revert"];
 
 /// The other words of known markers.
 const FILLERS: [&str; 9] = [
@@ -29,26 +30,42 @@ struct Comment<'a> {
     text: &'a str,
     /// In lower case.
     words: Vec<String>,
+    follows_statement: bool,
     /// Whether a statement begins before the next comment.
     precedes_statement: bool,
 }
 
 impl Comment<'_> {
-    /// Returns the words before the first that is one of `direction`.
+    /// Returns the words before the first that is one of `direction`, unless that word is in the
+    /// middle of a sentence.
     fn words_before(&self, direction: &[&str]) -> Option<&[String]> {
         let mut words = self.words.iter();
         let at = words.position(|word| direction.contains(&word.as_str()))?;
-        Some(&self.words[..at])
+        (at <= 1 || words.next().is_none()).then(|| &self.words[..at])
     }
 
     fn is_known_marker(&self) -> bool {
         let words = Vec::from_iter(self.words.iter().map(String::as_str));
-        let undoes = |word: &&str| DOWN.contains(word) || UNDO.contains(word);
-        let is_known = |word: &&str| undoes(word) || FILLERS.contains(word);
-        match words[..] {
-            ["migrate" | "goose", "down", ..] | ["create", "above", "drop", "below"] => true,
-            _ => words.iter().any(undoes) && words.iter().all(is_known),
-        }
+        let mut others = words.clone();
+        others.retain(|word| !FILLERS.contains(word));
+        let is_marker = matches!(
+            words[..],
+            ["migrate" | "goose", "down", ..] | ["create", "above", "drop", "below"]
+        ) || matches!(
+            others[..],
+            ["down" | "downs" | "undo"] | ["down", "rollback"]
+        );
+        let is_heading = matches!(
+            others[..],
+            ["down" | "downgrade" | "rollback", ..]
+                | ["roll", "back", ..]
+                | ["to", "roll", "back", ..]
+                | ["to", "rollback" | "undo" | "revert", ..]
+                | ["revert" | "reverse"]
+        );
+        // Liquibase keeps the statement that undoes a change in the comment itself.
+        let is_statement = self.text.trim_end().ends_with(';');
+        is_marker || (is_heading && self.follows_statement && !is_statement)
     }
 }
 
@@ -79,10 +96,10 @@ fn between_statements(script: &str) -> Vec<Comment<'_>> {
     let (mut end, mut is_between) = (0, true);
     for token in tokens(script) {
         let gap = &script[end..offset(script, token)];
-        end = offset(script, token) + token.len();
         if is_between || gap.contains(BREAKPOINT) {
-            comments.extend(split(gap));
+            comments.extend(split(gap, end > 0));
         }
+        end = offset(script, token) + token.len();
         is_between = token == ";";
         if let Some(last) = comments.last_mut() {
             last.precedes_statement |= !is_between;
@@ -92,7 +109,7 @@ fn between_statements(script: &str) -> Vec<Comment<'_>> {
 }
 
 /// Returns the comments in the text between two tokens.
-fn split(gap: &str) -> Vec<Comment<'_>> {
+fn split(gap: &str, follows_statement: bool) -> Vec<Comment<'_>> {
     let mut comments = Vec::new();
     let mut rest = gap;
     while let Some(start) = rest.find(['-', '/']) {
@@ -104,6 +121,7 @@ fn split(gap: &str) -> Vec<Comment<'_>> {
         comments.push(Comment {
             text,
             words: words.map(str::to_ascii_lowercase).collect(),
+            follows_statement,
             precedes_statement: false,
         });
         rest = after;

@@ -33,7 +33,6 @@ pub(super) struct ForeignKeys {
     relies_on_actions: Option<u64>,
     /// The values of `requested` at the statements that can leave a row without its parent.
     risks: BTreeSet<Option<bool>>,
-    rebuilds: Rebuilds,
 }
 
 impl ForeignKeys {
@@ -53,9 +52,8 @@ impl ForeignKeys {
         Ok(())
     }
 
-    /// Returns a check that must precede the statement if this command [turns the keys
-    /// off](Self::is_overridden).
-    pub(super) fn observe(&mut self, sql: &str, line: u64) -> Option<Step> {
+    /// Returns the checks that precede the statement.
+    pub(super) fn observe(&mut self, sql: &str, line: u64, rebuilds: &mut Rebuilds) -> Vec<Step> {
         let head = tokens(sql).map(|word| unquote(word).to_ascii_lowercase());
         let head = Vec::from_iter(head.take_while(|word| !matches!(&**word, ";" | "(" | "as")));
         let is_on = self.requested == Some(true);
@@ -73,38 +71,42 @@ impl ForeignKeys {
             _ => true,
         };
         self.risks.extend(is_risky.then_some(self.requested));
-        let mut check = None;
+        let mut checks = Vec::new();
         if let ["insert" | "replace" | "with", ..] = head[..] {
-            check = self.rebuilds.check_insert(sql, line);
+            let insert = rebuilds.check_insert(sql, line);
+            checks.extend(insert.own.map(Step::guarding_override));
+            checks.extend(insert.earlier.filter(|_| self.chosen != Some(false)));
         }
-        self.rebuilds.record_reads(sql);
         match head[..] {
             ["drop", "table", .., name] => {
                 // Some rebuilds rename the old table first, and the children's keys follow it.
                 self.needs_off |= self.renamed.contains(name);
                 self.dropped.insert(name.to_owned());
                 let is_after_off = self.requested == Some(false);
-                self.rebuilds.record_drop(name, is_after_off);
+                rebuilds.record_drop(name, is_after_off);
             }
             ["create", "table", .., name] => {
                 self.needs_off |= self.dropped.contains(name);
-                self.rebuilds.record_creation(name);
+                rebuilds.record_filling(name, sql);
+            }
+            ["create", "temp" | "temporary", "table", .., name] => {
+                rebuilds.record_filling(name, sql)
             }
             ["alter", "table", .., "rename", "to", name] => {
                 self.needs_off |= self.dropped.contains(name);
                 self.renamed.insert(name.to_owned());
-                self.rebuilds.record_creation(name);
+                rebuilds.record_filling(name, sql);
             }
             ["insert", ..] if !tokens(sql).any(overwrites) => {}
             ["update", table, ..] if is_on && table != "or" => {
-                check = cascades::check_update(sql, line);
+                checks.extend(cascades::check_update(sql, line).map(Step::guarding_override));
             }
             ["insert" | "replace" | "update" | "delete" | "with", ..] if is_on => {
                 self.relies_on_actions.get_or_insert(line);
             }
             _ => {}
         }
-        check
+        checks
     }
 
     /// Whether the keys are off for the whole script, although the user hasn't chosen that.

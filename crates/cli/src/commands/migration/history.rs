@@ -1,5 +1,6 @@
 //! The form with a directory, which records the names of a database's migrations in a table.
 
+use super::cascades::Rebuilds;
 use super::database::{Database, row, rows};
 use super::layout::{self, position};
 use super::step::{Step, literal};
@@ -32,9 +33,11 @@ impl History {
         keys: Option<bool>,
     ) -> Result<Self, String> {
         let (mut names, mut scripts) = (Vec::new(), Vec::new());
+        let mut rebuilds = Rebuilds::default();
         for layout::Entry { name, script, .. } in layout::list(directory)? {
             let file = std::fs::read(script).map_err(|error| format!("{name}: {error}"))?;
-            scripts.push(steps::read(&file, None, keys).map_err(|why| format!("{name}: {why}")));
+            let migration = steps::read(&file, None, keys, &mut rebuilds);
+            scripts.push(migration.map_err(|why| format!("{name}: {why}")));
             names.push(name);
         }
         let baseline = baseline.map(|it| find_baseline(&names, it)).transpose()?;

@@ -1,5 +1,6 @@
 //! Turns the script of a migration into the statements of one transactional request.
 
+use super::cascades::Rebuilds;
 use super::foreign_keys::ForeignKeys;
 use super::step::{Step, literal};
 use super::text;
@@ -31,12 +32,15 @@ fn pragma(sql: &str) -> (String, Option<&str>) {
 
 /// Reads a script. Its own BEGIN and COMMIT are dropped, because all of it is one transaction.
 /// `version` is the `user_version` that the command sets, and `keys` is `--foreign-keys`.
+/// `rebuilds` has seen the scripts before this one.
 pub(super) fn read(
     file: &[u8],
     version: Option<i32>,
     keys: Option<bool>,
+    rebuilds: &mut Rebuilds,
 ) -> Result<Migration, String> {
     let (script, mut steps) = (text::decode(file)?, Vec::new());
+    rebuilds.begin_script();
     let mut foreign_keys = ForeignKeys::new(keys);
     // A script that commits first leaves its tool's transaction, and that tool commits last.
     let (mut is_open, mut commits_first) = (false, None);
@@ -77,11 +81,7 @@ pub(super) fn read(
                 _ => steps.push(Step::plain(sql, Some(line))),
             },
             _ => {
-                steps.extend(
-                    foreign_keys
-                        .observe(&sql, line)
-                        .map(Step::guarding_override),
-                );
+                steps.extend(foreign_keys.observe(&sql, line, rebuilds));
                 steps.push(Step::plain(sql, Some(line)));
             }
         }

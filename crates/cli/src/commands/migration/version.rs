@@ -1,5 +1,6 @@
 //! The form with one script, which keeps a database's progress in `user_version`.
 
+use super::cascades::Rebuilds;
 use super::database::{Database, row};
 use super::step::Step;
 use super::steps::{self, Migration};
@@ -20,7 +21,7 @@ impl Versioned {
         to: i32,
         keys: Option<bool>,
     ) -> Result<Self, String> {
-        let migration = steps::read(file, Some(to), keys)?;
+        let migration = steps::read(file, Some(to), keys, &mut Rebuilds::default())?;
         if migration.steps.is_empty() {
             return Err("the script has no statements".to_owned());
         }

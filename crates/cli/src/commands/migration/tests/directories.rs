@@ -207,3 +207,37 @@ fn scripts_in_other_subdirectories_are_reported() {
     let expected = ["1_a/seeds/x.sql", "billing/v1/2_b.sql"].map(|it| files.path().join(it));
     assert_eq!(skipped_scripts(files.path()).unwrap(), expected);
 }
+
+#[test]
+fn rows_that_a_later_script_restores_are_not_duplicated() {
+    let files = &TempDir::new().unwrap();
+    let scripts = [
+        "CREATE TABLE p(id PRIMARY KEY); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE);
+         INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)",
+        "CREATE TABLE saved AS SELECT * FROM c",
+        "PRAGMA foreign_keys=OFF; CREATE TABLE n(id PRIMARY KEY); INSERT INTO n SELECT * FROM p;
+         DROP TABLE p; ALTER TABLE n RENAME TO p",
+        "INSERT INTO c SELECT * FROM saved; DROP TABLE saved",
+        "INSERT INTO c SELECT id FROM p",
+    ];
+    for (number, script) in (1..).zip(scripts) {
+        write(files, &format!("{number}.sql"), script);
+    }
+    let migrate = |database, keys| History::read(files.path(), None, keys)?.run(database, false);
+    let count = "SELECT count(*) FROM c";
+
+    let kept = &Local::new(false, "");
+    for keys in [None, Some(true)] {
+        assert_fails(
+            migrate(kept, keys),
+            "4.sql: line 1: this statement restores",
+        );
+        assert_eq!(kept.value(count), 1);
+    }
+    migrate(kept, Some(false)).unwrap();
+    assert_eq!(kept.value(count), 3);
+
+    let cascaded = &Local::new(false, "");
+    migrate(cascaded, Some(true)).unwrap();
+    assert_eq!(cascaded.value(count), 2);
+}

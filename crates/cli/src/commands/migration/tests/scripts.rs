@@ -208,6 +208,10 @@ fn a_rebuild_may_insert_child_rows_if_that_has_one_reading() {
         ),
         (format!("{REBUILD}{recreate} INSERT INTO c VALUES (1)"), 2),
         (format!("{OFF}{REBUILD}{ON} INSERT INTO c VALUES (1)"), 2),
+        (
+            format!("{OFF}{recreate}{REBUILD} INSERT INTO c VALUES (1)"),
+            2,
+        ),
         (format!("{UNRELATED} INSERT INTO c VALUES (1)"), 2),
     ] {
         let database = Local::new(true, FAMILY);
@@ -257,7 +261,6 @@ fn a_down_section_is_rejected_unless_it_is_empty() {
         ("-- @tool:up first half", "-- @tool:down second half"),
         ("/* up */", "/* down */"),
         ("", "-- migration:down"),
-        ("", "-- ROLLBACK"),
         ("", "-- Down Migration (rollback)"),
         ("", "-- //@UNDO"),
         ("", "-- migrate:down transaction:false"),
@@ -274,7 +277,22 @@ fn a_down_section_is_rejected_unless_it_is_empty() {
         run(database, &format!("{forward}{down}\n-- DROP TABLE t;\n")).unwrap();
         assert_eq!(database.value("SELECT count(*) FROM t"), 0);
     }
+    for heading in [
+        "ROLLBACK",
+        "Down: drop t",
+        "DOWN migration - remove t",
+        "Rollback: drop the table",
+        "To roll back:",
+        "Reverse migration",
+        "downgrade",
+    ] {
+        let script = format!("CREATE TABLE t(x);\n-- {heading}\nDROP TABLE t;");
+        assert_fails(run(&Local::new(false, ""), &script), "line 2: this section");
+    }
     for script in [
+        "-- Rollback:\n--   DROP TABLE t;\nCREATE TABLE t(x)",
+        "CREATE TABLE t(x);\n--rollback DROP TABLE t;\nCREATE TABLE u(x);",
+        "-- Add thumbs up count\nSELECT 1;\n-- Add thumbs down count\nSELECT 2;",
         "-- Down\n-- Up\nCREATE TABLE t(x)",
         "-- Set up the table\nCREATE TABLE t(\n-- up\na,\n-- down\nb);",
         "-- Rollback: DROP TABLE t\nCREATE TABLE t(x); -- Slow down readers\nSELECT 1",
