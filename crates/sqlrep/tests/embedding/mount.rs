@@ -70,12 +70,19 @@ async fn a_member_with_the_marker_of_another_cluster_is_not_ready() {
     let data = tempfile::tempdir().unwrap();
     let builder = |name| Node::builder(data.path().join(name));
     let file = data.path().join("app.db");
-    let former = builder("former").mount(&file).start().await.unwrap();
-    former.ready().await.unwrap();
-    let sqlite = Connection::open(&file).unwrap();
-    sqlite.execute_batch(SCHEMA).unwrap();
-    drop(sqlite);
-    former.shutdown().await.unwrap();
+    // A new node writes its cluster to the marker in the background, and a restarted one at once.
+    for _ in 0..2 {
+        let former = builder("former").mount(&file).start().await.unwrap();
+        former.ready().await.unwrap();
+        former
+            .database()
+            .execute_batch("PRAGMA user_version = 1")
+            .await
+            .unwrap();
+        former.shutdown().await.unwrap();
+    }
+    let marker = std::fs::read_to_string(&file).unwrap();
+    assert!(marker.contains("\ncluster"), "{marker}");
 
     let other = builder("other").start().await.unwrap();
     let member = || builder("member").join([other.raft_address()]);
