@@ -27,7 +27,11 @@ const SUM: &str = "SELECT sum(i) FROM large";
 
 /// Writes another marker for a mount, whose clients have a cache of 1 MiB.
 pub(super) fn with_tiny_cache(path: &Path, wait: Option<Duration>) -> PathBuf {
-    let mut marker = Marker::parse(&fs::read(path).unwrap()).unwrap();
+    // A new node adds its cluster in the background, and wouldn't update the copy.
+    let mut marker = until("the marker names its cluster", || {
+        let marker = Marker::parse(&fs::read(path).unwrap()).unwrap();
+        (!marker.cluster.is_empty()).then_some(marker)
+    });
     marker.path = path.with_extension("tiny");
     marker.cache_mib = 1;
     marker.wait = wait.unwrap_or(marker.wait);
