@@ -4,6 +4,9 @@
 //! has only the words of known markers, or if another comment begins alike, with "up" for "down".
 //! After the first statement, so is a heading such as "Rollback: drop the table". Above that
 //! statement, such a heading is a note on how to undo the script.
+//!
+//! Within a statement, only a known marker of several words counts, because a single word may
+//! describe a column.
 
 use super::gaps::{BREAKPOINT, offset};
 use sqlrep_lexer::tokens;
@@ -25,13 +28,12 @@ const FILLERS: [&str; 9] = [
     "section",
 ];
 
-/// A comment between two statements.
 struct Comment<'a> {
     text: &'a str,
     /// In lower case.
     words: Vec<String>,
     follows_statement: bool,
-    /// Whether a statement begins before the next comment.
+    /// Whether a statement begins or continues before the next comment.
     precedes_statement: bool,
 }
 
@@ -44,19 +46,25 @@ impl Comment<'_> {
         (at <= 1 || words.next().is_none()).then(|| &self.words[..at])
     }
 
+    fn words_without_fillers(&self) -> Vec<&str> {
+        let words = self.words.iter().map(String::as_str);
+        words.filter(|word| !FILLERS.contains(word)).collect()
+    }
+
     fn is_known_marker(&self) -> bool {
         let words = Vec::from_iter(self.words.iter().map(String::as_str));
-        let mut others = words.clone();
-        others.retain(|word| !FILLERS.contains(word));
-        let is_marker = matches!(
+        matches!(
             words[..],
             ["migrate" | "goose", "down", ..] | ["create", "above", "drop", "below"]
         ) || matches!(
-            others[..],
+            self.words_without_fillers()[..],
             ["down" | "downs" | "undo"] | ["down", "rollback"]
-        );
-        let is_heading = matches!(
-            others[..],
+        )
+    }
+
+    fn is_down_heading(&self) -> bool {
+        let has_words = matches!(
+            self.words_without_fillers()[..],
             ["down" | "downgrade" | "rollback", ..]
                 | ["roll", "back", ..]
                 | ["to", "roll", "back", ..]
@@ -65,19 +73,20 @@ impl Comment<'_> {
         );
         // Liquibase keeps the statement that undoes a change in the comment itself.
         let is_statement = self.text.trim_end().ends_with(';');
-        is_marker || (is_heading && self.follows_statement && !is_statement)
+        has_words && self.follows_statement && !is_statement
     }
 }
 
 /// Returns the marker of a down section that has statements.
 pub(super) fn find(script: &str) -> Option<&str> {
-    let comments = between_statements(script);
+    let comments = possible_markers(script);
     let ups = BTreeSet::from_iter(comments.iter().filter_map(|it| it.words_before(&UP)));
     let mut open: Option<&Comment<'_>> = None;
     for comment in &comments {
         let down = comment.words_before(&DOWN);
         let up = comment.words_before(&UP);
-        if comment.is_known_marker() || down.is_some_and(|start| ups.contains(start)) {
+        let mirrors_up = down.is_some_and(|start| ups.contains(start));
+        if comment.is_known_marker() || comment.is_down_heading() || mirrors_up {
             open = open.or(Some(comment));
         } else if up.is_some() && up == open.and_then(|marker| marker.words_before(&DOWN)) {
             open = None;
@@ -91,14 +100,16 @@ pub(super) fn find(script: &str) -> Option<&str> {
     None
 }
 
-fn between_statements(script: &str) -> Vec<Comment<'_>> {
+fn possible_markers(script: &str) -> Vec<Comment<'_>> {
     let mut comments = Vec::new();
     let (mut end, mut is_between) = (0, true);
     for token in tokens(script) {
         let gap = &script[end..offset(script, token)];
-        if is_between || gap.contains(BREAKPOINT) {
-            comments.extend(split(gap, end > 0));
+        let mut found = split(gap, end > 0);
+        if !is_between && token != ";" && !gap.contains(BREAKPOINT) {
+            found.retain(|comment| comment.words.len() > 1 && comment.is_known_marker());
         }
+        comments.append(&mut found);
         end = offset(script, token) + token.len();
         is_between = token == ";";
         if let Some(last) = comments.last_mut() {

@@ -303,6 +303,21 @@ fn a_down_section_is_rejected_unless_it_is_empty() {
 }
 
 #[test]
+fn a_down_marker_counts_before_the_end_of_a_statement() {
+    for script in [
+        "CREATE TABLE t(x)\n-- +goose Down\n;DROP TABLE t;",
+        "CREATE TABLE t(x)\n-- Down\n;\nDROP TABLE t;",
+        "CREATE TABLE t(x)\n/* Rollback: drop it */ ;DROP TABLE t;",
+        "CREATE TABLE t(x)\n-- migrate:down\nDROP TABLE t;",
+        "CREATE TABLE t(x\n-- +goose Down\n); DROP TABLE t;",
+    ] {
+        assert_fails(run(&Local::new(false, ""), script), "line 2: this section");
+    }
+    let empty = "CREATE TABLE t(x)\n-- +goose Down\n;\n";
+    run(&Local::new(false, ""), empty).unwrap();
+}
+
+#[test]
 fn a_chosen_setting_applies_as_in_one_transaction_of_sqlite() {
     for script in [
         format!("{SAVE}{REBUILD}{RESTORE}"),
