@@ -23,6 +23,8 @@ EXCLUDED = [
     r"^(all|extraquick|fts3|fts5|full|memleak|permutations|quick|rbu|rtree|session|veryquick)$",
     # It waits forever for a journal file.
     r"^lock4$",
+    # These don't finish within minutes even on a plain file.
+    r"^incrvacuum2?$",
 ]
 
 
