@@ -9,7 +9,9 @@ use crate::harness::trap::{Hold, MARK};
 use crate::harness::waiting::until;
 use rusqlite::Connection;
 use serde_json::json;
+use std::os::unix::fs::{FileTypeExt, symlink};
 use std::path::Path;
+use std::process::Command;
 
 /// A database with the features that real applications use.
 const SCHEMA: &str = "
@@ -176,6 +178,62 @@ fn backup_keeps_the_first_database_that_it_replaces() {
         );
         assert!(std::fs::read(&kept).unwrap() == original);
     }
+}
+
+#[test]
+fn backup_writes_to_the_target_of_a_link() {
+    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::start(1));
+    let path = |name: &str| directory.path().join(name);
+    let back_up = |name| {
+        let address = format!("--addr={}", cluster.nodes[0].http);
+        sqlrep(&["backup", path(name).to_str().unwrap(), &address], "")
+    };
+    std::fs::create_dir(path("volume")).unwrap();
+    symlink("app.db", path("volume/current.db")).unwrap();
+    symlink("volume/current.db", path("link.db")).unwrap();
+    let (original, _) = create_database(&path("volume"));
+    std::fs::write(path("volume/app.db"), &original).unwrap();
+
+    std::fs::write(path("volume/app.db-wal"), "log").unwrap();
+    let rejected = back_up("link.db");
+    assert!(rejected.err.contains("app.db-wal"), "{rejected:?}");
+    std::fs::remove_file(path("volume/app.db-wal")).unwrap();
+
+    assert_eq!(back_up("link.db").code, Some(0));
+    assert!(path("link.db").is_symlink() && path("volume/current.db").is_symlink());
+    assert!(std::fs::read(path("volume/app.db")).unwrap() != original);
+    assert!(std::fs::read(path("volume/app.db.before-export")).unwrap() == original);
+
+    // The link's name selects the format, and its target needn't exist.
+    symlink("volume/new", path("link.sql")).unwrap();
+    assert_eq!(back_up("link.sql").code, Some(0));
+    let dump = std::fs::read_to_string(path("volume/new")).unwrap();
+    assert!(dump.contains("COMMIT;"), "{dump}");
+
+    symlink("loop", path("loop")).unwrap();
+    assert_eq!(back_up("loop").code, Some(1));
+}
+
+#[test]
+fn backup_writes_into_a_named_pipe() {
+    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::start(1));
+    let pipe = directory.path().join("pipe.sql");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let reader = std::thread::spawn({
+        let pipe = pipe.clone();
+        move || std::fs::read_to_string(pipe).unwrap()
+    });
+    let address = format!("--addr={}", cluster.nodes[0].http);
+    let exported = sqlrep(&["backup", pipe.to_str().unwrap(), &address], "");
+    assert_eq!(exported.code, Some(0), "{exported:?}");
+    assert!(pipe.metadata().unwrap().file_type().is_fifo());
+    assert!(reader.join().unwrap().contains("COMMIT;"));
 }
 
 #[test]
@@ -388,7 +446,7 @@ fn backup_is_consistent_and_truncation_is_an_error() {
 /// back it up and restore it.
 #[test]
 fn rqlite_backup_scripts_work() {
-    let curl = std::process::Command::new("curl").arg("-V").output();
+    let curl = Command::new("curl").arg("-V").output();
     curl.expect("this test needs curl");
     let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(1);
@@ -396,7 +454,7 @@ fn rqlite_backup_scripts_work() {
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
     let script = |text: &str| {
-        let mut shell = std::process::Command::new("sh");
+        let mut shell = Command::new("sh");
         shell.args(["-euc", text]).current_dir(temp_dir.path());
         shell.env("URL", format!("http://{}", cluster.nodes[0].http));
         shell.env("no_proxy", "*");

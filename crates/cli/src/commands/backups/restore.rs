@@ -5,6 +5,7 @@ use super::followed::Followed;
 use super::integrity::check;
 use super::time::time;
 use super::{block_on, follow, list, local_error, named, os_error, report_error, resolve};
+use crate::commands::files;
 use crate::exit::Exit;
 use crate::output::logging::{self, LogFormat};
 use crate::output::readable::Units;
@@ -20,6 +21,7 @@ use sqlrep_backup::{
 use sqlrep_env::Env;
 use sqlrep_server::{Mount, Signals};
 use std::fs::DirBuilder;
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -57,6 +59,9 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
             return Err(Exit::Failed);
         }
     }
+    if !arguments.dry_run {
+        check_no_mount(&to).map_err(|error| report_error(&error))?;
+    }
     block_on(async {
         let done = if arguments.follow {
             let followed = follow_until_signal(&location.place, &to, arguments).await;
@@ -76,6 +81,20 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
             done => done,
         }
     })
+}
+
+/// Fails if `to` leads to the link of a mount. The next start of that mount would hide the restored
+/// file.
+fn check_no_mount(to: &Path) -> Result<(), BackupError> {
+    let target = files::follow_links(to).map_err(local_error(to))?;
+    if !target.is_symlink() {
+        return Ok(());
+    }
+    Err(local_error(to)(io::Error::other(format!(
+        "{} is a mount; to restore its cluster, use sqlrep rewind, and for a local database, name \
+         another file or delete this link",
+        target.display()
+    ))))
 }
 
 /// Returns the output of a restore that had nothing to do. With `--json`, the reason goes to

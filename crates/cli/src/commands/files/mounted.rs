@@ -10,6 +10,22 @@ use std::time::Duration;
 /// Time that a node gets to notice that an application has just exited, in steps.
 const EXIT_WAIT: (u32, Duration) = (40, Duration::from_millis(50));
 
+/// Linux follows at most this many symbolic links in a path.
+const LINKS_MAX: usize = 40;
+
+/// Returns the file that the symbolic link `file` leads to, or else `file` itself. The link of a
+/// mount is returned as it is, because its target belongs to a node or to `sqlrep mount`.
+pub(crate) fn follow_links(file: &Path) -> io::Result<PathBuf> {
+    let mut path = file.to_owned();
+    for _ in 0..=LINKS_MAX {
+        if !path.is_symlink() || mounted_database(&path)?.is_some() {
+            return Ok(path);
+        }
+        path = marker_of(&path);
+    }
+    Err(io::Error::other("too many levels of symbolic links"))
+}
+
 /// Fails if `file` is a mount with connections. They would keep writing to the cluster, while new
 /// ones would write to the file.
 #[expect(

@@ -12,6 +12,7 @@ use sqlrep_server::Mount;
 use sqlrep_user_file::paths::with_suffix;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 /// The options of a download, apart from those that the file name selects.
@@ -67,6 +68,12 @@ pub(super) fn save_with(
         return download_with(client, &path, terminal::stdout(), file, key).map(drop);
     }
     mistakes::check_export(file).map_err(file_error(file))?;
+    if is_stream(file) {
+        let stream = File::options().write(true).open(file);
+        return download_with(client, &path, stream.map_err(file_error(file))?, file, key)
+            .map(drop);
+    }
+    let file = &mounted::follow_links(file).map_err(file_error(file))?;
     mounted::check_same_database(client, file).map_err(file_error(file))?;
     mounted::check_unused(file).map_err(file_error(file))?;
     check_no_journal(file)?;
@@ -97,6 +104,12 @@ pub(super) fn save_with(
         ));
     }
     sync_directory(directory).map_err(file_error(directory))
+}
+
+/// Returns whether `file` is a pipe or a device such as `/dev/null`, which must not be replaced.
+fn is_stream(file: &Path) -> bool {
+    let kind = file.metadata().map(|found| found.file_type());
+    kind.is_ok_and(|kind| kind.is_fifo() || kind.is_char_device())
 }
 
 /// Like [`download`], but encrypts the backup if there is a key.

@@ -6,7 +6,7 @@ use crate::harness::waiting::until;
 use sqlrep_launcher::Process;
 use std::fs::{self, Permissions};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::Command;
@@ -84,6 +84,35 @@ fn daemons_that_start_together_move_a_shared_file_in_once() {
     let in_use = run(command, "");
     assert!(in_use.err.contains("this mount is in use"), "{in_use:?}");
     assert_eq!(move_out(&cluster, &path), 7 + 3 * 8);
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn no_command_follows_the_link_of_a_mount_into_the_directory_of_its_daemon() {
+    let cluster = Mounted::start(&[]);
+    let root = tempfile::tempdir().unwrap();
+    let [path, link, source] = ["app.db", "link.db", "source.db"].map(|it| root.path().join(it));
+    create(&path);
+    let mut command = mount(&cluster, 0, &path, &[]);
+    command.args(["python3", "-c", INSERT]).arg(&path);
+    assert_eq!(run(command, "").code, Some(0));
+    symlink("app.db", &link).unwrap();
+
+    create(&source);
+    let backup = format!("file://{}", root.path().join("backup").display());
+    let replicated = sqlrep(
+        &["replicate", "--once", source.to_str().unwrap(), &backup],
+        "",
+    );
+    assert_eq!(replicated.code, Some(0), "{replicated:?}");
+    for output in [&path, &link] {
+        let restored = sqlrep(&["restore", "-o", output.to_str().unwrap(), &backup], "");
+        assert!(restored.err.contains("app.db is a mount"), "{restored:?}");
+        assert!(restored.code == Some(1) && !path.exists());
+    }
+
+    assert_eq!(move_out(&cluster, &link), 7 + 8);
+    assert!(link.is_symlink() && !path.is_symlink());
 }
 
 #[test]
