@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// Time for which a write or a read waits for the cluster.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Interval at which a read looks for a new leader.
-const ELECTION_POLL: Duration = Duration::from_millis(25);
+/// Interval at which a waiting task looks for a new leader.
+pub(crate) const ELECTION_POLL: Duration = Duration::from_millis(25);
 
 /// A running node, which a [`Builder`](crate::Builder) starts. Tasks can share it in an [`Arc`].
 ///

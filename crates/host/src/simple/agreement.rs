@@ -8,7 +8,7 @@
 //! replayed its log with changed code, so reads wait while its checksum is in dispute.
 
 use super::machine::{Replicated, SimpleMachine};
-use crate::host::WAIT_MAX;
+use crate::host::{ELECTION_POLL, WAIT_MAX};
 use sqlrep_core::{ComparedMember, Member, NodeId, ReadError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,6 @@ use tokio::time::{sleep, timeout};
 
 /// Interval between comparisons, and the time for which one waits for the other members.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// Interval at which a starting node looks for a leader.
-const ELECTION_POLL: Duration = Duration::from_millis(25);
 
 /// Keeps `machine.is_agreed` up to date. Returns at once if the state has no checksum.
 pub(super) async fn compare_states<S: SimpleMachine>(
