@@ -96,6 +96,24 @@ async fn the_same_code_backs_up_and_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failing_backup_appears_in_the_status_and_the_metrics() {
+    let directory = tempfile::tempdir().unwrap();
+    let volume = directory.path().join("volume");
+    fs::write(&volume, "not a directory").unwrap();
+    let url = volume.join("backup").display().to_string();
+    let one = single(|node| node.backup(&url).http_address("127.0.0.1:0")).await;
+    let get = |route: &str| {
+        let url = format!("http://{}/{route}", one.node.http_address().unwrap());
+        let mut curl = std::process::Command::new("curl");
+        let output = curl.args(["-sS", "--noproxy", "*", &url]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    until(async || get("metrics").contains("\nsqlrep_backup_failing 1\n")).await;
+    let status = get("status");
+    assert!(status.contains("Not a directory"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_canceled_start_releases_its_directory() {
     let data = tempfile::tempdir().unwrap();
     let addresses = sqlrep_launcher::free_addresses(3).unwrap();
