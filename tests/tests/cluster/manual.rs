@@ -377,7 +377,10 @@ fn bare_lines(code: &str) -> String {
 /// of an example or doctest in that file. The tests of the file's own crate compile and run it.
 #[test]
 fn embedding_page_quotes_tested_examples() {
-    let page = read("docs/applications/embedding.md") + &read("docs/applications/crates.md");
+    let names = ["embedding", "async-api", "crates"];
+    let page = names
+        .map(|name| read(&format!("docs/applications/{name}.md")))
+        .concat();
     let parts: Vec<&str> = page.split("\n```rust\n").collect();
     assert!(parts.len() > 1, "the page has no Rust blocks");
     for pair in parts.windows(2) {
