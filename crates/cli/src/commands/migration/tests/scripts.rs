@@ -260,6 +260,11 @@ fn a_down_section_is_rejected_unless_it_is_empty() {
         ("-- rambler up", "-- rambler down"),
         ("-- @tool:up first half", "-- @tool:down second half"),
         ("/* up */", "/* down */"),
+        ("-- Write your up SQL here", "-- Write your down SQL here"),
+        ("-- 001_init.up.sql", "-- 001_init.down.sql"),
+        ("-- 1. Up", "-- 2. Down"),
+        ("-- Forward migration", "-- Backward migration"),
+        ("-- Setup", "-- Teardown"),
         ("", "-- migration:down"),
         ("", "-- Down Migration (rollback)"),
         ("", "-- //@UNDO"),
@@ -299,6 +304,48 @@ fn a_down_section_is_rejected_unless_it_is_empty() {
         "CREATE TABLE t(x DEFAULT '\n-- down\n'); SELECT 1",
     ] {
         run(&Local::new(false, ""), script).unwrap();
+    }
+}
+
+#[test]
+fn a_comment_that_mentions_undoing_is_a_marker_above_a_removal() {
+    for comment in [
+        "-- Step 2: Rollback",
+        "-- In case of rollback:\n-- (ask first)",
+        "-- Undo changes",
+        "/* Revert the changes above */",
+        "-- name: down",
+        "-- If you must roll back",
+    ] {
+        let script = |rest| format!("CREATE TABLE t(x, y);\n{comment}\n{rest};");
+        for removal in [
+            "DROP TABLE t",
+            "DELETE FROM t",
+            "ALTER TABLE t DROP COLUMN y",
+            "SAVEPOINT a; drop table t",
+        ] {
+            let result = run(&Local::new(false, ""), &script(removal));
+            assert_fails(result, "line 2: this section");
+        }
+        for harmless in [
+            "CREATE TABLE u(x REFERENCES t ON DELETE CASCADE)",
+            "CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 1; DELETE FROM t; END",
+            "CREATE TABLE u(x);\n-- No longer needed\nDROP TABLE t",
+        ] {
+            run(&Local::new(false, ""), &script(harmless)).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_heading_in_the_body_of_a_trigger_is_no_marker() {
+    let trigger = "CREATE TABLE t(x); CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1;
+        -- Undo
+        DELETE FROM t; END";
+    run(&Local::new(false, ""), trigger).unwrap();
+    for end in [";", "--> statement-breakpoint"] {
+        let script = format!("{trigger}{end}\nSELECT 1;\n-- Undo\nDROP TABLE t");
+        assert_fails(run(&Local::new(false, ""), &script), "line 5: this section");
     }
 }
 
