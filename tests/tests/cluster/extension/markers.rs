@@ -129,6 +129,37 @@ fn mount_in_use_is_not_moved_out() {
     assert_eq!(connection.run(READ), "shared");
 }
 
+#[test]
+fn restore_replaces_neither_a_mount_in_use_nor_a_pipe() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup").display().to_string();
+    start(node, &[format!("--backup={backup}")]);
+    let connection = Bundled.open(path(node));
+    connection.run(CREATE);
+    write_durably(node, "UPDATE t SET v = 'shared'");
+    let restore = |file: &Path, flags: &[&str]| {
+        let command = ["restore", "-o", file.to_str().unwrap(), &backup];
+        sqlrep(&[&command, flags].concat(), "")
+    };
+
+    let pipe = directory.path().join("pipe");
+    let created = std::process::Command::new("mkfifo").arg(&pipe).status();
+    assert!(created.unwrap().success());
+    for (file, cause) in [(path(node), "is a mount"), (pipe, "not a regular file")] {
+        for flags in [&["--force"][..], &[]] {
+            let run = restore(&file, flags);
+            assert!(run.code == Some(1) && run.err.contains(cause), "{run:?}");
+        }
+    }
+    assert_eq!(Bundled.open(path(node)).run(READ), "shared");
+
+    drop(connection);
+    assert!(node.stop().success());
+    assert_eq!(restore(&path(node), &["--force"]).code, Some(0));
+}
+
 /// PHP-FPM clears the environment of its workers.
 #[test]
 fn listed_path_stays_guarded_after_the_environment_is_cleared() {

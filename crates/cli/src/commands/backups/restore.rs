@@ -21,7 +21,6 @@ use sqlrep_backup::{
 use sqlrep_env::Env;
 use sqlrep_server::{Mount, Signals};
 use std::fs::DirBuilder;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -46,21 +45,20 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
         );
         return Err(Exit::Usage);
     };
-    if to.exists() && !arguments.dry_run {
+    if !arguments.dry_run {
         let name = escape_control(&to.display().to_string());
-        if arguments.if_db_not_exists {
+        if to.exists() && arguments.if_db_not_exists {
             record_empty_start(&to);
             return Ok(skipped(arguments, format!("{name} already exists\n")));
         }
-        if !arguments.force && !arguments.follow {
+        let checked = files::check_restorable(&to, arguments.force);
+        checked.map_err(|error| report_error(&local_error(&to)(error)))?;
+        if to.exists() && !arguments.force && !arguments.follow {
             terminal::error(format!(
                 "{name} already exists; use --force to overwrite it"
             ));
             return Err(Exit::Failed);
         }
-    }
-    if !arguments.dry_run {
-        check_no_mount(&to).map_err(|error| report_error(&error))?;
     }
     block_on(async {
         let done = if arguments.follow {
@@ -81,20 +79,6 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
             done => done,
         }
     })
-}
-
-/// Fails if `to` leads to the link of a mount. The next start of that mount would hide the restored
-/// file.
-fn check_no_mount(to: &Path) -> Result<(), BackupError> {
-    let target = files::follow_links(to).map_err(local_error(to))?;
-    if !target.is_symlink() {
-        return Ok(());
-    }
-    Err(local_error(to)(io::Error::other(format!(
-        "{} is a mount; to restore its cluster, use sqlrep rewind, and for a local database, name \
-         another file or delete this link",
-        target.display()
-    ))))
 }
 
 /// Returns the output of a restore that had nothing to do. With `--json`, the reason goes to

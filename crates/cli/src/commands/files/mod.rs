@@ -15,7 +15,7 @@ mod save;
 
 pub(crate) use arguments::{BackupArguments, LoadArguments};
 pub(crate) use error::FileError;
-pub(crate) use mounted::follow_links;
+pub(crate) use mounted::check_restorable;
 pub(crate) use save::{download, save};
 
 use crate::client::Client;

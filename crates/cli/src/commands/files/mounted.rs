@@ -1,4 +1,4 @@
-//! Keeps a backup from replacing a mount that is in use or belongs to another database.
+//! Keeps a backup or a restore from replacing a mount that is in use or belongs to another database.
 
 use crate::client::Client;
 use sqlrep_server::Mount;
@@ -15,7 +15,7 @@ const LINKS_MAX: usize = 40;
 
 /// Returns the file that the symbolic link `file` leads to, or else `file` itself. The link of a
 /// mount is returned as it is, because its target belongs to a node or to `sqlrep mount`.
-pub(crate) fn follow_links(file: &Path) -> io::Result<PathBuf> {
+pub(super) fn follow_links(file: &Path) -> io::Result<PathBuf> {
     let mut path = file.to_owned();
     for _ in 0..=LINKS_MAX {
         if !path.is_symlink() || mounted_database(&path)?.is_some() {
@@ -24,6 +24,26 @@ pub(crate) fn follow_links(file: &Path) -> io::Result<PathBuf> {
         path = marker_of(&path);
     }
     Err(io::Error::other("too many levels of symbolic links"))
+}
+
+/// Fails if a restore would replace a mount. With `force`, it may replace an unused marker, from
+/// whose path a new cluster can move the database in.
+pub(crate) fn check_restorable(file: &Path, force: bool) -> io::Result<()> {
+    let target = follow_links(file)?;
+    if mounted_database(&target)?.is_some() {
+        // The next start of a mount would hide a file at the target of its link.
+        if !force || target.is_symlink() || is_in_use(&target)? {
+            return Err(io::Error::other(format!(
+                "{} is a mount; to restore its cluster, use sqlrep rewind, and for a local \
+                 database, name another file",
+                target.display()
+            )));
+        }
+    } else if file.metadata().is_ok_and(|found| !found.is_file()) {
+        let why = "this is not a regular file; name the database file to create";
+        return Err(io::Error::other(why));
+    }
+    Ok(())
 }
 
 /// Fails if `file` is a mount with connections. They would keep writing to the cluster, while new
