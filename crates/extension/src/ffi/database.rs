@@ -18,6 +18,7 @@ use crate::markers::OpenMarker;
 use crate::pragma::{Action, Pragmas};
 use crate::session::{Lock, Session};
 
+const FCNTL_SIZE_HINT: c_int = 5;
 const FCNTL_CHUNK_SIZE: c_int = 6;
 const FCNTL_PERSIST_WAL: c_int = 10;
 const FCNTL_VFSNAME: c_int = 12;
@@ -227,7 +228,7 @@ impl Methods for Database {
             // SAFETY: The argument has this type.
             FCNTL_MMAP_SIZE => unsafe { argument.cast::<i64>().write(0) },
             // The node allocates the file's space.
-            FCNTL_CHUNK_SIZE => {}
+            FCNTL_SIZE_HINT | FCNTL_CHUNK_SIZE => {}
             FCNTL_PERSIST_WAL => {
                 // SAFETY: The argument has this type.
                 let value = unsafe { &mut *argument.cast::<c_int>() };

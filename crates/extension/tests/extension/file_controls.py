@@ -3,6 +3,7 @@
 import ctypes
 import sys
 
+SIZE_HINT = 5
 CHUNK_SIZE = 6
 PERSIST_WAL = 10
 QUERY = -1
@@ -19,4 +20,6 @@ for operation, number in [
     value = ctypes.c_int(number)
     code = library.sqlite3_file_control(db, b"main", operation, ctypes.byref(value))
     print(code, value.value)
+size = ctypes.c_int64(65536)
+print(library.sqlite3_file_control(db, b"main", SIZE_HINT, ctypes.byref(size)), size.value)
 assert library.sqlite3_close(db) == 0

@@ -158,7 +158,8 @@ fn file_controls_that_tune_storage_respond_as_for_a_file() {
     for path in [marker.with_file_name("local.db"), marker] {
         let mut python = library.preloaded("python3");
         python.args(["-c", include_str!("file_controls.py")]);
-        assert_eq!(output(python.arg(path)), "0 65536\n0 0\n0 1\n0 1\n");
+        let expected = "0 65536\n0 0\n0 1\n0 1\n0 65536\n";
+        assert_eq!(output(python.arg(path)), expected);
     }
 }
 
