@@ -1,4 +1,4 @@
-//! Keeps a backup or a restore from replacing a mount that is in use or belongs to another database.
+//! Keeps an export or a restore from replacing a mount, such as one that is in use.
 
 use crate::client::Client;
 use sqlrep_server::Mount;

@@ -3,8 +3,8 @@
 //! Each tool marks it with its own comment. A comment between two statements is such a marker if it
 //! has only the words of known markers, or if another comment begins alike, with "up" for "down".
 //! After the first statement, so is a heading such as "Rollback: drop the table". Above that
-//! statement, such a heading is a note on how to undo the script. A comment that merely
-//! mentions undoing counts if the statements below it remove something.
+//! statement, such a heading is a note on how to undo the script. A comment that merely mentions
+//! undoing counts if the statements below it remove something.
 //!
 //! Within a statement, only a known marker of several words counts, because a single word may
 //! describe a column.
