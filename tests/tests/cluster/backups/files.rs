@@ -9,6 +9,8 @@ use crate::harness::trap::{Hold, MARK};
 use crate::harness::waiting::until;
 use rusqlite::Connection;
 use serde_json::json;
+use sqlrep_launcher::Process;
+use std::fs::File;
 use std::os::unix::fs::{FileTypeExt, symlink};
 use std::path::Path;
 use std::process::Command;
@@ -225,15 +227,17 @@ fn backup_writes_into_a_named_pipe() {
             .unwrap()
             .success()
     );
-    let reader = std::thread::spawn({
-        let pipe = pipe.clone();
-        move || std::fs::read_to_string(pipe).unwrap()
-    });
+    let received = directory.path().join("received");
+    let mut cat = Command::new("cat");
+    cat.arg(&pipe).stdout(File::create(&received).unwrap());
+    let mut reader = Process::spawn(&mut cat).unwrap();
     let address = format!("--addr={}", cluster.nodes[0].http);
     let exported = sqlrep(&["backup", pipe.to_str().unwrap(), &address], "");
     assert_eq!(exported.code, Some(0), "{exported:?}");
     assert!(pipe.metadata().unwrap().file_type().is_fifo());
-    assert!(reader.join().unwrap().contains("COMMIT;"));
+    assert!(reader.wait().unwrap().success());
+    let dump = std::fs::read_to_string(received).unwrap();
+    assert!(dump.contains("COMMIT;"), "{dump}");
 }
 
 #[test]
