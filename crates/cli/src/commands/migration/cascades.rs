@@ -3,8 +3,10 @@
 //! Whether they do depends on the schema and the rows that they meet. So each gets a check that
 //! runs just before it, and fails the migration if the two settings would give different rows.
 
+use super::copies::Copies;
+use super::names::{lower_tokens, table_after};
 use super::step::{Step, literal};
-use sqlrep_lexer::{quote, tokens, unquote};
+use sqlrep_lexer::{quote, unquote};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const NEEDS_KEYS: &str = "this statement needs foreign keys on, but other statements \
@@ -18,24 +20,6 @@ const INSERTED_TWICE: &str = "the script has dropped a parent of this table. Wit
 const STILL_THERE: &str = "this statement restores rows that were saved before an earlier migration \
     dropped their parent, but no cascade has deleted them, as it does with foreign keys on. To \
     restore them once, delete the table's rows first; to add them, pass --foreign-keys=off";
-
-/// Returns the tokens of a statement, in lower case. Only a keyword equals its plain spelling.
-fn lower_tokens(sql: &str) -> impl Iterator<Item = String> {
-    tokens(sql).map(str::to_ascii_lowercase)
-}
-
-/// Returns the table that follows each of `keywords`, without its schema.
-fn tables_after(sql: &str, keywords: &[&str]) -> impl Iterator<Item = String> {
-    let mut words = lower_tokens(sql).peekable();
-    std::iter::from_fn(move || {
-        words.find(|word| keywords.contains(&word.as_str()))?;
-        let mut name = words.next()?;
-        if words.next_if_eq(".").is_some() {
-            name = words.next()?;
-        }
-        Some(unquote(&name))
-    })
-}
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     Vec::from_iter(names.into_iter().map(|name| literal(name))).join(", ")
@@ -64,8 +48,7 @@ pub(super) struct Rebuilds {
     script_began_at: usize,
     /// When each table was last created or inserted into.
     filled_at: BTreeMap<String, usize>,
-    /// For each table, the tables whose rows it has received, and when.
-    copies: BTreeMap<String, BTreeMap<String, usize>>,
+    pub(super) copies: Copies,
 }
 
 impl Rebuilds {
@@ -74,7 +57,7 @@ impl Rebuilds {
     }
 
     pub(super) fn record_drop(&mut self, name: &str, is_after_off: bool) {
-        self.copies.remove(name);
+        self.copies.record_drop(name);
         let name = name.to_owned();
         self.drops.push(Dropped { name, is_after_off });
     }
@@ -83,20 +66,26 @@ impl Rebuilds {
     pub(super) fn record_filling(&mut self, table: &str, sql: &str) {
         let now = self.drops.len();
         self.filled_at.insert(table.to_owned(), now);
-        for source in sources(sql) {
-            let copied = self.copies.entry(table.to_owned()).or_default();
-            copied.entry(source).or_insert(now);
+        self.copies.record_filling(table, sql, now);
+    }
+
+    pub(super) fn record_rename(&mut self, old: &str, new: &str) {
+        self.copies.record_rename(old, new);
+        let filled_at = self.filled_at.remove(old).unwrap_or(0);
+        self.filled_at.insert(new.to_owned(), filled_at);
+        // The children's keys follow a parent to its new name.
+        for drop in self.drops.iter_mut().filter(|drop| drop.name == old) {
+            new.clone_into(&mut drop.name);
         }
     }
 
     /// Returns checks that fail if `sql` inserts into a table that still has rows, although a drop
     /// would have cascaded to it.
     pub(super) fn check_insert(&mut self, sql: &str, line: u64) -> InsertChecks {
-        let Some(table) = tables_after(sql, &["into"]).next() else {
+        let Some(table) = table_after(sql, "into") else {
             return InsertChecks::default();
         };
-        let restored = sources(sql).filter_map(|copy| self.copies.get_mut(&copy)?.remove(&table));
-        let saved_at = restored.min();
+        let saved_at = self.copies.take_restored(&table, sql);
         let filled_at = self.filled_at.get(&table).copied().unwrap_or(0);
         self.record_filling(&table, sql);
 
@@ -119,10 +108,6 @@ impl Rebuilds {
     }
 }
 
-fn sources(sql: &str) -> impl Iterator<Item = String> {
-    tables_after(sql, &["from", "join"])
-}
-
 /// Returns a subquery that has rows if `table` does, and a deletion in `parents` cascades to it.
 fn surviving_rows(table: &str, parents: BTreeSet<&String>) -> Option<String> {
     if parents.is_empty() {
@@ -130,7 +115,8 @@ fn surviving_rows(table: &str, parents: BTreeSet<&String>) -> Option<String> {
     }
     Some(format!(
         "(WITH RECURSIVE _sqlrep_ancestors(name) AS (
-            SELECT {} UNION SELECT lower(k.[table])
+            SELECT lower([table]) FROM pragma_foreign_key_list({}) WHERE on_delete = 'CASCADE'
+            UNION SELECT lower(k.[table])
             FROM _sqlrep_ancestors a, pragma_foreign_key_list(a.name) k
             WHERE k.on_delete = 'CASCADE')
         SELECT 1 FROM _sqlrep_ancestors WHERE name IN ({}) AND EXISTS (SELECT 1 FROM {}))",
@@ -142,7 +128,7 @@ fn surviving_rows(table: &str, parents: BTreeSet<&String>) -> Option<String> {
 
 /// Returns a check that fails if the UPDATE `sql` assigns a key that has an ON UPDATE action.
 pub(super) fn check_update(sql: &str, line: u64) -> Option<Step> {
-    let table = tables_after(sql, &["update"]).next()?;
+    let table = table_after(sql, "update")?;
     let columns = assigned_columns(sql);
     let is_rowid = |name: &String| ["rowid", "oid", "_rowid_"].contains(&name.as_str());
     let rows = format!(

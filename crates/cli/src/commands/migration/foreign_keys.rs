@@ -92,10 +92,14 @@ impl ForeignKeys {
             ["create", "temp" | "temporary", "table", .., name] => {
                 rebuilds.record_filling(name, sql)
             }
-            ["alter", "table", .., "rename", "to", name] => {
+            ["create", "view", .., name] | ["create", "temp" | "temporary", "view", .., name] => {
+                rebuilds.copies.record_view(name, sql);
+            }
+            ["drop", "view", .., name] => rebuilds.copies.record_drop(name),
+            ["alter", "table", .., old, "rename", "to", name] => {
                 self.needs_off |= self.dropped.contains(name);
                 self.renamed.insert(name.to_owned());
-                rebuilds.record_filling(name, sql);
+                rebuilds.record_rename(old, name);
             }
             ["insert", ..] if !tokens(sql).any(overwrites) => {}
             ["update", table, ..] if is_on && table != "or" => {

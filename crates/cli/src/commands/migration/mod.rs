@@ -4,12 +4,14 @@
 //! therefore safe, and an interrupted client leaves no transaction open.
 
 mod cascades;
+mod copies;
 mod database;
 mod down;
 mod foreign_keys;
 mod gaps;
 mod history;
 mod layout;
+mod names;
 mod step;
 mod steps;
 #[cfg(test)]

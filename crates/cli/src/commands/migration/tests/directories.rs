@@ -208,21 +208,29 @@ fn scripts_in_other_subdirectories_are_reported() {
     assert_eq!(skipped_scripts(files.path()).unwrap(), expected);
 }
 
+const FAMILY: &str = "CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES (1);
+    CREATE TABLE c(p REFERENCES p ON DELETE CASCADE); INSERT INTO c VALUES (1)";
+const SAVE: &str = "CREATE TABLE saved AS SELECT * FROM c";
+const REBUILD: &str = "PRAGMA foreign_keys=OFF; CREATE TABLE n(id PRIMARY KEY);
+    INSERT INTO n SELECT * FROM p; DROP TABLE p; ALTER TABLE n RENAME TO p";
+
+fn numbered(scripts: &[&str]) -> TempDir {
+    let files = TempDir::new().unwrap();
+    for (number, script) in (1..).zip(scripts) {
+        write(&files, &format!("{number}.sql"), script);
+    }
+    files
+}
+
 #[test]
 fn rows_that_a_later_script_restores_are_not_duplicated() {
-    let files = &TempDir::new().unwrap();
-    let scripts = [
-        "CREATE TABLE p(id PRIMARY KEY); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE);
-         INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)",
-        "CREATE TABLE saved AS SELECT * FROM c",
-        "PRAGMA foreign_keys=OFF; CREATE TABLE n(id PRIMARY KEY); INSERT INTO n SELECT * FROM p;
-         DROP TABLE p; ALTER TABLE n RENAME TO p",
+    let files = &numbered(&[
+        FAMILY,
+        SAVE,
+        REBUILD,
         "INSERT INTO c SELECT * FROM saved; DROP TABLE saved",
         "INSERT INTO c SELECT id FROM p",
-    ];
-    for (number, script) in (1..).zip(scripts) {
-        write(files, &format!("{number}.sql"), script);
-    }
+    ]);
     let migrate = |database, keys| History::read(files.path(), None, keys)?.run(database, false);
     let count = "SELECT count(*) FROM c";
 
@@ -240,4 +248,60 @@ fn rows_that_a_later_script_restores_are_not_duplicated() {
     let cascaded = &Local::new(false, "");
     migrate(cascaded, Some(true)).unwrap();
     assert_eq!(cascaded.value(count), 2);
+}
+
+#[test]
+fn restored_rows_are_followed_through_copies_views_and_renames() {
+    let mut duplicated = Vec::new();
+    for (detour, restore) in [
+        ("ALTER TABLE saved RENAME TO s", "c SELECT * FROM s"),
+        (
+            "CREATE TABLE s AS SELECT * FROM saved; DROP TABLE saved",
+            "c SELECT * FROM s",
+        ),
+        (
+            "CREATE VIEW v AS SELECT * FROM saved; CREATE VIEW w AS SELECT * FROM v",
+            "c SELECT * FROM w",
+        ),
+        ("ALTER TABLE c RENAME TO d", "d SELECT * FROM saved"),
+        ("ALTER TABLE main.p RENAME TO q", "c SELECT * FROM saved"),
+        ("SELECT 1", "c SELECT s.p FROM p, saved s WHERE s.p = p.id"),
+    ] {
+        let restore = format!("INSERT INTO {restore}");
+        let together = format!("{REBUILD}; {detour}; {restore}");
+        for scripts in [
+            &[FAMILY, SAVE, REBUILD, detour, &restore][..],
+            &[FAMILY, SAVE, &together],
+        ] {
+            match run(&Local::new(false, ""), &numbered(scripts), None) {
+                Ok(_) => duplicated.push(scripts[2..].join("\n")),
+                rejected => assert_fails(rejected, "--foreign-keys=off"),
+            }
+        }
+    }
+    assert!(duplicated.is_empty(), "{duplicated:#?}");
+}
+
+#[test]
+fn rows_that_were_never_saved_may_be_inserted_after_a_rebuild() {
+    let rebuild_child = "PRAGMA foreign_keys=OFF; CREATE TABLE n(p REFERENCES p ON DELETE CASCADE);
+        INSERT INTO n SELECT * FROM c; DROP TABLE c; ALTER TABLE n RENAME TO c";
+    for (before, source) in [
+        ("CREATE VIEW v AS SELECT * FROM c", "v"),
+        (rebuild_child, "c"),
+        (
+            "ALTER TABLE saved RENAME TO s; CREATE TABLE saved AS SELECT 1",
+            "saved",
+        ),
+        (
+            "CREATE VIEW v AS SELECT * FROM saved; DROP VIEW v; CREATE TABLE v AS SELECT 1",
+            "v",
+        ),
+    ] {
+        let insert = format!("INSERT INTO c SELECT * FROM {source}");
+        let database = &Local::new(false, "");
+        let files = &numbered(&[FAMILY, SAVE, before, REBUILD, &insert]);
+        run(database, files, None).unwrap();
+        assert_eq!(database.value("SELECT count(*) FROM c"), 2, "{before}");
+    }
 }
