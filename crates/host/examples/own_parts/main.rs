@@ -29,12 +29,17 @@ async fn start(data: &Path, name: &str) -> Result<Host<Custom<Sum>>> {
 
 async fn run(data: &Path) -> Result<u64> {
     let a = start(data, "a").await?;
-    let others = [start(data, "b").await?, start(data, "c").await?];
-    others[0].write_once("first", 40).await?;
+    let b = start(data, "b").await?;
+    let c = start(data, "c").await?;
+    c.write(30).await?;
+
+    // One machine is lost, so a write is acknowledged only once both others have synced it.
+    drop(c);
+    b.write_once("first", 10).await?;
     assert_eq!(a.read(Sum::value).await?, 40);
 
-    // Two machines are lost for good, so the third one forms a new cluster.
-    drop((a, others));
+    // A second machine is lost for good, so the third one forms a new cluster.
+    drop((a, b));
     configure(data, "a")?.recover().await?;
     let a = start(data, "a").await?;
     a.write(2).await?;
@@ -42,7 +47,7 @@ async fn run(data: &Path) -> Result<u64> {
     // A replacement starts with an empty directory, and receives the state.
     std::fs::rename(data.join("b.data"), data.join("b.lost"))?;
     let b = start(data, "b").await?;
-    assert_eq!(b.write_once("first", 40).await?, 40);
+    assert_eq!(b.write_once("first", 10).await?, 40);
     let sum = b.read(Sum::value).await?;
     b.stop().await?;
     a.stop().await?;
