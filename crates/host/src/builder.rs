@@ -193,11 +193,12 @@ impl Builder {
 
         let mut tasks = JoinSet::new();
         let cluster = ClusterWatch::new(member.membership(), Some(tcp.clone()));
-        let stored = identity.cluster;
+        let (id_sender, stored_id) = watch::channel(identity.cluster);
         let writer = IdentityWriter::start(&*env.executor, disk.clone(), identity, Clone::clone);
-        tasks.spawn(alarm.watch(store_cluster_id(cluster, writer, stored)));
+        tasks.spawn(alarm.watch(store_cluster_id(cluster, writer, id_sender)));
         let (sender, standing) = watch::channel(None);
-        tasks.spawn(alarm.watch(enter_and_watch(member.clone(), tcp.clone(), plan, sender)));
+        let entering = enter_and_watch(member.clone(), tcp.clone(), plan, stored_id, sender);
+        tasks.spawn(alarm.watch(entering));
         Ok(Host {
             member,
             machine,

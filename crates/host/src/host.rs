@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Time for which a write or a read waits for the cluster.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -124,12 +124,6 @@ impl<M: StateMachine> Host<M> {
     /// Returns the current cluster settings.
     pub(crate) async fn settings(&self) -> Result<Bytes, HostError> {
         self.catch_up().await?;
-        // The settings arrive with the cluster's ID, for which a read doesn't wait.
-        let mut cluster = self.member.membership();
-        let formed = timeout(WAIT_MAX, cluster.wait_for(|cluster| cluster.id.0 != 0));
-        if !matches!(formed.await, Ok(Ok(_))) {
-            return Err(self.not_joined());
-        }
         Ok(self.member.status().settings)
     }
 

@@ -10,7 +10,7 @@ impl Builder {
     /// Makes this stopped node the only member of a new cluster, which has the node's state. Call
     /// it once, on one node, after a majority is lost for good. It doesn't start the node.
     ///
-    /// **Acknowledged writes that this node hadn't received are lost**, and writes in its log whose
+    /// **Acknowledged writes that this node hadn't synced are lost**, and writes in its log whose
     /// outcome was unknown take effect. Make sure that the other nodes stay stopped. Then start
     /// this node as usual, and the others with empty directories.
     ///
@@ -42,6 +42,12 @@ impl Builder {
         if before.vote.is_none() {
             duties::close_log(&log);
             return Err(invalid("its log is lost; recover another node"));
+        }
+        if !duties::has_genesis(&log).map_err(|error| HostError::Log(Box::new(error)))? {
+            duties::close_log(&log);
+            return Err(invalid(
+                "the node stopped before it had synced any data; recover another node",
+            ));
         }
         let (node, peer) = (identity.node, self.peer(&identity));
         let cluster = duties::append_new_cluster(&log, node, peer, identity.cluster, &*env.entropy);

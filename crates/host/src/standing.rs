@@ -12,17 +12,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Whether a node may serve calls, or `None` while it is joining.
 pub(crate) type Standing = Option<Result<(), MemberError>>;
 
-/// Forms or joins the cluster, and then keeps `standing` up to date.
+/// Forms or joins the cluster, waits until its ID is `stored`, and then keeps `standing` up to date.
 pub(crate) async fn enter_and_watch<M: StateMachine>(
     member: Member<M>,
     tcp: Arc<TcpTransport>,
     plan: BootstrapPlan,
+    mut stored: watch::Receiver<ClusterId>,
     standing: watch::Sender<Standing>,
 ) {
     let awaits_calls = plan.expect == Some(1) && member.status().last.is_none();
     let called = awaits_calls.then(|| tcp.clone());
     if let Err(error) = duties::enter_cluster(&member, plan, called).await {
         standing.send_replace(Some(Err(error)));
+        return;
+    }
+    // A recovery needs the stored ID, so no call may succeed without it.
+    if stored.wait_for(|id| id.0 != 0).await.is_err() {
         return;
     }
     loop {
@@ -48,14 +53,16 @@ fn check<M: StateMachine>(member: &Member<M>, tcp: &TcpTransport) -> Result<(), 
 pub(crate) async fn store_cluster_id(
     mut cluster: ClusterWatch,
     writer: IdentityWriter<IdentityFile>,
-    mut stored: ClusterId,
+    stored: watch::Sender<ClusterId>,
 ) {
     // After a recovery, the replay of the log passes through the former cluster.
     let succeeds = |stored, applied| Lineage(stored).is_survivor_of(applied);
-    while let Some((_, id)) = cluster.next(stored, succeeds).await {
-        if id != stored {
+    let mut current = *stored.borrow();
+    while let Some((_, id)) = cluster.next(current, succeeds).await {
+        if id != current {
             writer.store(move |identity| identity.cluster = id).await;
-            stored = id;
+            current = id;
+            stored.send_replace(id);
         }
     }
 }

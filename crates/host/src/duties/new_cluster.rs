@@ -4,13 +4,33 @@
 //! that, the next start reads the ID from the log.
 
 use super::lineage::Lineage;
-use sqlrep_core::{ClusterId, Done, LogStore, NodeId, Peer, StorageError};
+use sqlrep_core::{ClusterId, Done, LogIndex, LogStore, NodeId, Payload, Peer, StorageError};
 use sqlrep_env::Entropy;
 use sqlrep_raft_log::RaftLog;
 use std::sync::mpsc;
 
+/// Returns whether the log has reached the genesis entry, which is a cluster's first command.
+///
+/// A stored cluster ID doesn't prove that, because a node can apply an entry before it has synced
+/// it. Without the entry, a new cluster would have no settings, and no node could join it.
+pub fn has_genesis(log: &RaftLog) -> Result<bool, StorageError> {
+    let state = log.state();
+    if state.purged.is_some() {
+        return Ok(true);
+    }
+    let end = state.last.map_or(0, |last| last.index.0 + 1);
+    for index in (0..end).map(LogIndex) {
+        let entries = wait_for_log(|done| log.read(index..index.next(), 0, done))?;
+        let payload = entries.first().map(|entry| &entry.payload);
+        if matches!(payload, Some(Payload::Command(_))) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Appends the entries of a cluster that succeeds `former`, and returns that cluster's ID. Every
-/// entry in the log becomes committed.
+/// entry in the log becomes committed. The caller must first check [`has_genesis`].
 pub fn append_new_cluster(
     log: &RaftLog,
     node: NodeId,

@@ -1,7 +1,13 @@
 //! A lost majority, with each kind of state machine.
 
 use crate::fixture::{Counter, Simple, Site, assert_fails, test_with, until};
+use sqlrep_core::{LogIndex, LogStore, Settings, StorageError};
+use sqlrep_disk::{Disk, RealDisk};
+use sqlrep_env::Env;
+use sqlrep_host::duties::{self, IdentityFile};
 use std::fs;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 test_with!(
@@ -15,9 +21,9 @@ async fn a_survivor_forms_a_new_cluster_that_only_empty_nodes_can_join<C: Counte
     assert_eq!(C::add(&b, "first").await.unwrap(), 1);
     assert_eq!(C::count(&a).await.unwrap(), 1);
     let former = a.member().status().cluster;
-    until("the survivor has stored its cluster", async || {
-        let identity = fs::read_to_string(site.directory(0).join("identity")).unwrap();
-        identity.contains(&format!("cluster {former}"))
+    let applied = a.member().status().applied;
+    until("the survivor has synced the write", async || {
+        a.member().status().log_durable >= applied
     })
     .await;
     assert_fails(site.node(0).recover().await, "another process uses");
@@ -71,13 +77,58 @@ async fn only_a_member_with_its_log_can_be_recovered() {
     let alone = Site::new(1);
     let host = alone.start::<Simple>(0).await;
     Simple::add(&host, "a").await.unwrap();
-    until("the node has stored its cluster", async || {
-        let identity = fs::read_to_string(alone.directory(0).join("identity")).unwrap();
-        !identity.contains("cluster 0000000000000000")
-    })
-    .await;
     host.stop().await.unwrap();
     fs::remove_dir_all(alone.directory(0).join("log")).unwrap();
     fs::create_dir(alone.directory(0).join("log")).unwrap();
     assert_fails(alone.node(0).recover().await, "its log is lost");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_served_a_call_has_stored_its_cluster() {
+    let site = Site::new(3);
+    let a = site.start::<Simple>(0).await;
+    // The identity file can't be replaced while a directory has the name of its temporary file.
+    let obstacle = site.directory(0).join("identity.new");
+    fs::create_dir(&obstacle).unwrap();
+    let b = site.start::<Simple>(1).await;
+    let _c = site.start::<Simple>(2).await;
+    let clear_after_a_write = async {
+        Simple::add(&b, "first").await.unwrap();
+        fs::remove_dir(&obstacle).unwrap();
+    };
+    let read_identity_after_a_call = async {
+        Simple::count(&a).await.unwrap();
+        fs::read_to_string(site.directory(0).join("identity")).unwrap()
+    };
+    let ((), identity) = tokio::join!(clear_after_a_write, read_identity_after_a_call);
+    let cluster = b.member().status().cluster;
+    assert!(
+        identity.contains(&format!("cluster {cluster}")),
+        "{identity}"
+    );
+}
+
+/// A node applies an entry once a majority has synced it, so a crash can take the entry from that
+/// node's log after the node has stored the cluster's ID.
+#[tokio::test]
+async fn a_node_whose_log_ends_before_the_genesis_entry_is_not_recovered() {
+    let site = Site::new(1);
+    let keeps_its_log = site.node(0).tuning(Settings::wide());
+    let host = Simple::start(keeps_its_log).await.unwrap();
+    Simple::add(&host, "first").await.unwrap();
+    host.stop().await.unwrap();
+    keep_only_the_first_entry(&site.directory(0));
+    assert_fails(site.node(0).recover().await, "recover another node");
+}
+
+fn keep_only_the_first_entry(directory: &Path) {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(directory).unwrap());
+    let identity = IdentityFile::load(&*disk).unwrap().unwrap();
+    let options = sqlrep_raft_log::Options::default();
+    let opened = duties::open_log(&disk, &Env::real(), options, &identity, StorageError::clone);
+    let (log, _) = opened.unwrap();
+    let read = duties::wait_for_log(|done| log.read(LogIndex(0)..LogIndex(1), 0, done));
+    let first = read.unwrap()[0].id;
+    duties::wait_for_log(|done| log.truncate_after(Some(first), done)).unwrap();
+    duties::close_log(&log);
 }

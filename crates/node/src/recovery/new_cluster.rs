@@ -16,7 +16,7 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::{Env, UnixMillis};
-use sqlrep_host::duties::{append_new_cluster, close_log};
+use sqlrep_host::duties::{append_new_cluster, close_log, has_genesis};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_store::{Options, Store};
 use std::collections::BTreeMap;
@@ -80,6 +80,10 @@ impl StoppedDirectory {
         let own = members.remove(&node).map(|member| member.peer);
         let peer =
             own.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?;
+        if !has_genesis(&log).map_err(log_error)? {
+            let what = "this node stopped before it had synced any data; recover another node";
+            return Err(NodeError::refused(what));
+        }
         mark_former_cluster(disk.clone(), identity.cluster).map_err(NodeError::database)?;
         let cluster = append_new_cluster(&log, node, peer, identity.cluster, &*self.env.entropy);
         let cluster = cluster.map_err(log_error)?;

@@ -1,7 +1,11 @@
 //! Dropping a node is equivalent to a crash, after which the next node replays the log.
 
 use crate::small_segments;
-use sqlrep_node::{Mode, Node, PageServiceOptions};
+use sqlrep_core::{LogIndex, LogStore, StorageError};
+use sqlrep_disk::{Disk, RealDisk};
+use sqlrep_env::Env;
+use sqlrep_host::duties::{self, IdentityFile};
+use sqlrep_node::{Mode, Node, PageServiceOptions, recovery};
 use sqlrep_service::{SessionOptions, WriteOptions};
 use sqlrep_sql::{Begin, Request, Value};
 use std::path::Path;
@@ -94,4 +98,38 @@ async fn dropped_node_frees_its_components() {
         }
     };
     tokio::time::timeout(LIMIT, freed).await.unwrap();
+}
+
+/// A node applies an entry once a majority has synced it, so a crash can take the entry from that
+/// node's log after the node has stored the cluster's ID.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_log_ends_before_the_genesis_entry_is_not_recovered() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Box::pin(start(directory.path())).await;
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(directory.path()).unwrap());
+    let stored = async {
+        loop {
+            let identity = IdentityFile::load(&*disk).unwrap().unwrap();
+            if identity.cluster.0 != 0 {
+                return identity;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let identity = tokio::time::timeout(LIMIT, stored).await.unwrap();
+    drop(node);
+
+    let options = sqlrep_raft_log::Options::default();
+    let opened = duties::open_log(&disk, &Env::real(), options, &identity, StorageError::clone);
+    let (log, _) = opened.unwrap();
+    let read = duties::wait_for_log(|done| log.read(LogIndex(0)..LogIndex(1), 0, done));
+    let first = read.unwrap()[0].id;
+    duties::wait_for_log(|done| log.truncate_after(Some(first), done)).unwrap();
+    duties::close_log(&log);
+
+    let error = recovery::force_new_cluster(directory.path()).unwrap_err();
+    assert!(
+        error.to_string().contains("recover another node"),
+        "{error}"
+    );
 }
