@@ -91,8 +91,13 @@ impl SearchReport<'_> {
 
     /// Returns advice for the operator.
     pub(crate) fn advice(&self) -> String {
-        let voters = self.members.voters.last().cloned().unwrap_or_default();
         let reached = self.reached();
+        // During a change of voters, both the old and the new set need a majority.
+        let sets = &self.members.voters;
+        let lacks_majority =
+            |set: &&BTreeSet<NodeId>| set.intersection(&reached).count() * 2 <= set.len();
+        let voters = sets.iter().rfind(lacks_majority).or(sets.last());
+        let voters = voters.cloned().unwrap_or_default();
         let (here, all) = (voters.intersection(&reached).count(), voters.len());
         let states = self
             .probes
@@ -228,6 +233,29 @@ mod tests {
             advice.contains("1 of 3 voters are responding and 2 are needed: start node 2 or 3"),
             "{advice}"
         );
+    }
+
+    #[test]
+    fn a_change_of_voters_needs_a_majority_before_and_after_it() {
+        let (two, three) = (BTreeSet::from([1, 3]), BTreeSet::from([1, 2, 3]));
+        for sets in [[&two, &three], [&three, &two]] {
+            let voters = sets.map(|set| set.iter().copied().map(node).collect());
+            let search = SearchReport {
+                node: node(1),
+                own: &ElectionState::default(),
+                address: "host1",
+                members: &Members {
+                    voters: voters.to_vec(),
+                    ..members()
+                },
+                probes: &[probe_of(2, 2, None), silent()],
+            };
+            let advice = search.advice();
+            assert!(
+                advice.contains("1 of 2 voters are responding and 2 are needed: start node 3"),
+                "{advice}"
+            );
+        }
     }
 
     #[test]
