@@ -100,7 +100,7 @@ impl<M: StateMachine> Host<M> {
         Ok(deadline)
     }
 
-    pub(crate) fn not_joined(&self) -> HostError {
+    fn not_joined(&self) -> HostError {
         let why = self.member.join_obstacle();
         HostError::NotJoined(why.unwrap_or_else(|| "no leader has responded".to_owned()))
     }

@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Whether a node may serve calls, or `None` while it is joining.
 pub(crate) type Standing = Option<Result<(), MemberError>>;
 
-/// Forms or joins the cluster, waits until its ID is `stored`, and then keeps `standing` up to date.
+/// Forms or joins the cluster, waits until its ID is `stored`, and keeps `standing` up to date.
 pub(crate) async fn enter_and_watch<M: StateMachine>(
     member: Member<M>,
     tcp: Arc<TcpTransport>,
