@@ -4,7 +4,6 @@ use crate::harness::client::{Client, Outcome};
 use crate::harness::cluster::Cluster;
 use crate::harness::command::{program, sqlrep};
 use crate::harness::mode::mode;
-use crate::harness::process::NodeProcess;
 use crate::harness::waiting::until;
 use rusqlite::Connection;
 use serde_json::Value;
@@ -164,9 +163,7 @@ fn position_of_a_backup_yields_a_gap_after_a_forced_recovery() {
         .request("GET", "/db/backup?fmt=sql", "")
         .unwrap();
     let position = backup.header("x-sqlrep-position");
-    // The query waits until every node has the table.
-    cluster.query_all("SELECT * FROM t");
-    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    cluster.kill_all_for_recovery_of(0);
     cluster.nodes.truncate(1);
     let raft = cluster.nodes[0].directory.join("raft");
     fs::create_dir(&raft).unwrap();

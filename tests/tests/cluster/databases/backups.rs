@@ -519,7 +519,7 @@ fn a_survivor_keeps_all_databases_and_continues_their_backups() {
     insert_durably(&cluster.nodes[0], "a", 1);
     write(&cluster.nodes[0], "b", "INSERT INTO t (x) VALUES (10)");
     assert_eq!(sum(&cluster.nodes[1], "b"), 20);
-    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    cluster.kill_all_for_recovery_of(1);
     let directory = cluster.nodes[1].directory.to_str().unwrap();
     let run = sqlrep(&["recover", "--new-cluster", directory], "");
     assert_eq!(run.code, Some(0), "{run:?}");

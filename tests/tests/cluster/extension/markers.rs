@@ -469,6 +469,8 @@ fn recovered_cluster_takes_the_markers() {
     restart(&mut cluster, 0);
     restart(&mut cluster, 1);
 
+    // `peers.json` has no effect while the first node is the only voter.
+    cluster.nodes[1].wait_until_joined();
     cluster.nodes[..2].iter_mut().for_each(NodeProcess::kill);
     let peers = json!([{ "id": "1", "address": cluster.nodes[0].raft }]);
     fs::create_dir(directory.join("raft")).unwrap();

@@ -1,9 +1,10 @@
 //! A local cluster, and the invariants that tests verify on it.
 
+use crate::harness::client::Outcome;
 use crate::harness::mode::database;
 use crate::harness::process::{NodeProcess, free_addresses};
 use crate::harness::waiting::{LIMIT, until, until_within};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -136,6 +137,29 @@ impl Cluster {
                 state.is_some_and(|(_, text)| text.contains("\"state\":\"Leader\""))
             })
         })
+    }
+
+    /// Kills every node, once `survivor` can be recovered with all writes so far. A node may serve
+    /// a write before it has synced it, so the survivor first has to be in a write's majority.
+    pub(crate) fn kill_all_for_recovery_of(&mut self, survivor: usize) {
+        self.nodes.iter().for_each(NodeProcess::wait_until_joined);
+        let size = self.nodes.len();
+        let order: Vec<usize> = (0..size).map(|step| (survivor + step) % size).collect();
+        let (majority, minority) = order.split_at(size / 2 + 1);
+        minority.iter().for_each(|&at| self.nodes[at].kill());
+        let node = &self.nodes[survivor];
+        let write = json!(["CREATE TABLE synced (a)", "DROP TABLE synced"]);
+        until("the survivor has synced a later write", || {
+            let outcome = node.write("/db/execute?transaction", &write);
+            matches!(outcome, Outcome::Committed).then_some(())
+        });
+        let status = node.status();
+        let line = format!("cluster {}", status["sqlrep"]["cluster"].as_str().unwrap());
+        until("the survivor has stored its cluster", || {
+            let identity = std::fs::read_to_string(node.directory.join("identity")).unwrap();
+            identity.contains(&line).then_some(())
+        });
+        majority.iter().for_each(|&at| self.nodes[at].kill());
     }
 
     /// Runs a linearizable query, waits until every node returns the same rows at level `none`,

@@ -6,7 +6,7 @@ use crate::harness::client::Client;
 use crate::harness::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::harness::exits::{self, Watched};
 use crate::harness::mode::mode;
-use crate::harness::waiting::LIMIT;
+use crate::harness::waiting::{LIMIT, until};
 use sqlrep_launcher::{NodeCommand, Process, Signal};
 use std::ffi::OsString;
 use std::ops::Deref;
@@ -120,6 +120,16 @@ impl NodeProcess {
     /// Returns how often the node has opened its data directory. Requires the log level `info`.
     pub(crate) fn start_count(&self) -> usize {
         self.stderr().matches("log to replay").count()
+    }
+
+    /// Waits until the node has its role in the cluster. It can be ready before it is a voter.
+    pub(crate) fn wait_until_joined(&self) {
+        until(&format!("node {} has joined", self.id), || {
+            let log = self.stderr();
+            let (_, last_run) = log.rsplit_once("starting sqlrep")?;
+            let has_joined = last_run.contains("this node is a cluster member");
+            has_joined.then_some(())
+        });
     }
 
     fn process(&self) -> MutexGuard<'_, Process> {

@@ -19,9 +19,10 @@ fn a_starting_survivor_announces_only_its_new_cluster() {
     let visitor = runtime.block_on(sqlrep_node::rendezvous::open(&options, "visiting"));
     let visitor = visitor.unwrap().0;
     for _ in 0..5 {
-        cluster.nodes[0].kill();
+        cluster.kill_all_for_recovery_of(0);
         let recover = ["recover", "--new-cluster", data_directory(&cluster, 0)];
-        assert_eq!(sqlrep(&recover, "").code, Some(0));
+        let run = sqlrep(&recover, "");
+        assert_eq!(run.code, Some(0), "{run:?}");
         let node = &mut cluster.nodes[0];
         node.spawn(&[]);
         let (client, mut announced) = (node.client.clone(), BTreeSet::new());
@@ -50,9 +51,7 @@ fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {
         "",
     );
     assert_eq!(running.code, Some(3), "{running:?}");
-    for node in &mut cluster.nodes {
-        node.kill();
-    }
+    cluster.kill_all_for_recovery_of(1);
     let run = sqlrep(
         &["recover", "--new-cluster", data_directory(&cluster, 1)],
         "",
@@ -90,9 +89,7 @@ fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {
     cluster.assert_same_checksums();
 
     // Recover with `peers.json`, as in rqlite.
-    for node in &mut cluster.nodes {
-        node.kill();
-    }
+    cluster.kill_all_for_recovery_of(0);
     let raft = cluster.nodes[0].directory.join("raft");
     std::fs::create_dir(&raft).unwrap();
     let other = r#"[{"id":"2","address":"b:1"}]"#;
