@@ -66,3 +66,62 @@ impl Builder {
         Ok(identity.save(&**disk)?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SimpleMachine;
+    use sqlrep_core::{LogIndex, Settings};
+    use sqlrep_disk::Disk;
+    use sqlrep_env::Env;
+    use std::io;
+    use std::path::Path;
+    use std::sync::Arc;
+
+    struct Stateless;
+
+    impl SimpleMachine for Stateless {
+        fn apply(&mut self, _: &[u8]) -> Vec<u8> {
+            Vec::new()
+        }
+
+        fn snapshot(&self) -> io::Result<Vec<u8>> {
+            Ok(Vec::new())
+        }
+
+        fn restore(&mut self, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// A node applies an entry once a majority has synced it, so a crash can take the entry from
+    /// that node's log after the node has stored the cluster's ID.
+    #[tokio::test]
+    async fn a_node_whose_log_ends_before_the_genesis_entry_is_not_recovered() {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = sqlrep_launcher::free_addresses(1).unwrap();
+        let node = || {
+            Builder::new(directory.path(), &addresses[0])
+                .cluster(&addresses)
+                .tuning(Settings::wide())
+        };
+        let host = node().start(Stateless).await.unwrap();
+        host.write_once("first", "").await.unwrap();
+        host.stop().await.unwrap();
+        keep_only_the_first_entry(directory.path());
+        let error = node().recover().await.unwrap_err().to_string();
+        assert!(error.contains("before it had synced any data"), "{error}");
+    }
+
+    fn keep_only_the_first_entry(directory: &Path) {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(directory).unwrap());
+        let identity = IdentityFile::load(&*disk).unwrap().unwrap();
+        let options = sqlrep_raft_log::Options::default();
+        let opened = duties::open_log(&disk, &Env::real(), options, &identity, StorageError::clone);
+        let (log, _) = opened.unwrap();
+        let read = duties::wait_for_log(|done| log.read(LogIndex(0)..LogIndex(1), 0, done));
+        let first = read.unwrap()[0].id;
+        duties::wait_for_log(|done| log.truncate_after(Some(first), done)).unwrap();
+        duties::close_log(&log);
+    }
+}

@@ -1,13 +1,7 @@
 //! A lost majority, with each kind of state machine.
 
 use crate::fixture::{Counter, Simple, Site, assert_fails, test_with, until};
-use sqlrep_core::{LogIndex, LogStore, Settings, StorageError};
-use sqlrep_disk::{Disk, RealDisk};
-use sqlrep_env::Env;
-use sqlrep_host::duties::{self, IdentityFile};
 use std::fs;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 test_with!(
@@ -106,29 +100,4 @@ async fn a_node_that_has_served_a_call_has_stored_its_cluster() {
         identity.contains(&format!("cluster {cluster}")),
         "{identity}"
     );
-}
-
-/// A node applies an entry once a majority has synced it, so a crash can take the entry from that
-/// node's log after the node has stored the cluster's ID.
-#[tokio::test]
-async fn a_node_whose_log_ends_before_the_genesis_entry_is_not_recovered() {
-    let site = Site::new(1);
-    let keeps_its_log = site.node(0).tuning(Settings::wide());
-    let host = Simple::start(keeps_its_log).await.unwrap();
-    Simple::add(&host, "first").await.unwrap();
-    host.stop().await.unwrap();
-    keep_only_the_first_entry(&site.directory(0));
-    assert_fails(site.node(0).recover().await, "recover another node");
-}
-
-fn keep_only_the_first_entry(directory: &Path) {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(directory).unwrap());
-    let identity = IdentityFile::load(&*disk).unwrap().unwrap();
-    let options = sqlrep_raft_log::Options::default();
-    let opened = duties::open_log(&disk, &Env::real(), options, &identity, StorageError::clone);
-    let (log, _) = opened.unwrap();
-    let read = duties::wait_for_log(|done| log.read(LogIndex(0)..LogIndex(1), 0, done));
-    let first = read.unwrap()[0].id;
-    duties::wait_for_log(|done| log.truncate_after(Some(first), done)).unwrap();
-    duties::close_log(&log);
 }
