@@ -14,7 +14,7 @@ use crate::losses;
 use crate::stamp::Stamp;
 use crate::store::listing::{is_snapshot, list_files};
 use crate::store::{Store, StoredFile};
-use crate::time_search::files_before;
+use crate::time_search::{describe, files_before};
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
 
@@ -93,27 +93,30 @@ impl Plan {
         if plan.txid > Txid(0) && Some(plan.txid) == limit {
             return Ok(plan);
         }
-        // If no file is usable, either the goal predates the backup or the base snapshot is lost.
-        let has_base = files.iter().any(|file| file.id.min == Txid(1));
-        if !usable.is_empty() || !has_base {
-            check_continued(store, files, plan.txid).await?;
-            check_recorded_losses(store, files, plan.txid).await?;
+        // Changes outlive the expired snapshot that they follow, so they prove no loss.
+        let bases = files.iter().filter(|file| file.id.min <= Txid(1));
+        if plan.files.is_empty()
+            && let Some(oldest) = bases.min_by_key(|file| (file.id.max, !is_snapshot(file.id)))
+        {
+            let point = limit.map_or("that time".to_owned(), |txid| format!("transaction {txid}"));
+            let what = format!(
+                "the backup contains nothing from before {point} that can be restored; its oldest \
+                 state is {}",
+                describe(store, *oldest).await?
+            );
+            return Err(unknown(store, what));
         }
-        let what = match limit {
-            None if plan.files.is_empty() => {
-                "the backup contains nothing from before that time".to_owned()
-            }
-            Some(txid) if plan.files.is_empty() => {
-                format!("the backup contains nothing from before transaction {txid}")
-            }
-            Some(txid) if goal == Goal::Txid(txid) => format!(
+        check_continued(store, files, plan.txid).await?;
+        check_recorded_losses(store, files, plan.txid).await?;
+        if let Goal::Txid(txid) = goal {
+            let what = format!(
                 "transaction {txid} was merged with later transactions and can't be restored by \
                  itself; the closest earlier transaction is {}",
                 plan.txid
-            ),
-            _ => return Ok(plan),
-        };
-        Err(unknown(store, what))
+            );
+            return Err(unknown(store, what));
+        }
+        Ok(plan)
     }
 
     /// Plans a restore of the newest transaction in `files`, the listing of `store`.

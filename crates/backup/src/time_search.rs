@@ -48,7 +48,8 @@ pub(crate) async fn files_before(
     Ok(older)
 }
 
-async fn describe(store: &dyn Store, file: StoredFile) -> Result<String, BackupError> {
+/// Returns the option that selects the state at the end of `file`, and its time.
+pub(crate) async fn describe(store: &dyn Store, file: StoredFile) -> Result<String, BackupError> {
     let time = format_time(listed_header(store, &file).await?.unix_ms);
     Ok(format!("--txid {} ({time})", file.id.max))
 }

@@ -198,6 +198,38 @@ fn every_moment_of_the_retention_window_is_restorable() {
     });
 }
 
+/// Retention keeps the changes that follow the last expired snapshot.
+#[test]
+fn a_state_that_has_expired_is_not_reported_as_a_gap() {
+    run(async {
+        let mut backup = TestBackup::new().await;
+        for now in 1..=20 {
+            backup.change(3, &[(2, now)]).await;
+            if now % 5 == 0 {
+                backup.snapshot().await;
+            }
+            compact(&backup.store, Level(1)).await.unwrap();
+        }
+        let levels = Levels {
+            keep: Duration::from_secs(4 * 60),
+            ..Levels::default()
+        };
+        let expired = expire(&*backup.store, &levels, 20 * MINUTE_MS).await;
+        expired.unwrap();
+        assert!(backup.path(id(1, 12, 12)).exists());
+        for txid in (1..15_u8).rev() {
+            let id = Txid(txid.into());
+            for goal in [just_after(txid.into()), Goal::Txid(id), Goal::Until(id)] {
+                let error = backup.restored(goal).await.unwrap_err();
+                assert!(matches!(error, BackupError::Unknown { .. }), "{error}");
+                let oldest = "--txid 000000000000000f (1970-01-01T00:15:00";
+                assert!(error.to_string().contains(oldest), "{error}");
+            }
+        }
+        assert_eq!(backup.restored(just_after(15)).await.unwrap().0, Txid(15));
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn lease_is_renewed_while_its_owner_is_idle() {
     let directory = TempDir::new().unwrap();
