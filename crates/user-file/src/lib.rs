@@ -26,4 +26,4 @@ mod writers;
 
 pub use database::{UserFile, Version, has_hot_journal, has_log, is_database, version};
 pub use new_file::NewFile;
-pub use writers::{Unknown, check_writers, lock, may_have_writer};
+pub use writers::{Unknown, check_replaceable, check_writers, lock, may_have_writer};

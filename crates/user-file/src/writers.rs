@@ -1,7 +1,9 @@
 //! Finds the programs that write to a database, and keeps them out.
 
-use crate::paths::{if_exists, open_for_reading};
+use crate::paths::{if_exists, open_for_reading, with_suffix};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
+use rustix::io::Errno;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -49,6 +51,33 @@ pub fn may_have_writer(path: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(true),
         found => Ok(found? == Some(true)),
+    }
+}
+
+/// Fails if a program could commit to the database at `path` after it has been replaced.
+///
+/// With a rollback journal, SQLite notices a replacement when a write begins. In WAL mode it never
+/// does, but every connection holds a lock until it is closed.
+pub fn check_replaceable(path: &Path) -> io::Result<()> {
+    if !path.symlink_metadata().is_ok_and(|file| file.is_file()) {
+        return Ok(());
+    }
+    let file = match open_for_reading(path) {
+        // Replacing a file needs no access to it, and only that access would reveal its locks.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+        opened => opened?,
+    };
+    let conflicting = match with_suffix(path, "-wal").exists() {
+        true => FlockType::WriteLock,
+        false => FlockType::ReadLock,
+    };
+    match fcntl_getlk(&file, &Flock::from(conflicting)) {
+        // Nobody can hold a lock on a file system without locks.
+        Ok(None) | Err(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
+        Ok(Some(_)) => Err(io::Error::other(format!(
+            "the database is in use, and later commits would be lost; {ADVICE}"
+        ))),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -5,6 +5,7 @@ mod dump_warnings;
 mod encrypted_backups;
 mod files;
 mod litestream;
+mod replacing;
 mod replicate_exec;
 mod rewind;
 mod store_certificate;

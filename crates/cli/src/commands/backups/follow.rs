@@ -4,7 +4,7 @@
 use super::arguments::RestoreArguments;
 use super::followed::Followed;
 use super::integrity::check;
-use super::local_error;
+use super::{local_error, overwrite};
 use sqlrep_backup::{BackupError, Follower, Header, Pages, Restored};
 use sqlrep_env::Backoff;
 use sqlrep_mirror::{Mirror, MirrorError, Source, SourceError};
@@ -139,6 +139,7 @@ impl Output<'_> {
             std::io::copy(&mut original, &mut copy).map_err(&failed)?;
             let exists = self.path.exists();
             if exists {
+                overwrite::prepare(&restored, self.path)?;
                 fs::remove_file(self.path).map_err(&failed)?;
             }
             Mirror::claim(self.path, &self.owner).map_err(|error| self.error(error))?;

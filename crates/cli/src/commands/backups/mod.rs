@@ -16,6 +16,7 @@ mod list;
 mod machine;
 mod metrics;
 mod named;
+mod overwrite;
 mod replicate;
 mod replications;
 mod resolve;

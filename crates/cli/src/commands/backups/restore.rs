@@ -4,7 +4,9 @@ use super::arguments::RestoreArguments;
 use super::followed::Followed;
 use super::integrity::check;
 use super::time::time;
-use super::{block_on, follow, list, local_error, named, os_error, report_error, resolve};
+use super::{
+    block_on, follow, list, local_error, named, os_error, overwrite, report_error, resolve,
+};
 use crate::commands::files;
 use crate::exit::Exit;
 use crate::output::logging::{self, LogFormat};
@@ -45,6 +47,10 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
         );
         return Err(Exit::Usage);
     };
+    if to == Path::new("-") {
+        terminal::error("a restore can't write to standard output; for a file named -, use ./-");
+        return Err(Exit::Usage);
+    }
     if !arguments.dry_run {
         let name = escape_control(&to.display().to_string());
         if to.exists() && arguments.if_db_not_exists {
@@ -162,6 +168,7 @@ async fn restore_once(
         return Ok(list::table(&plan.files));
     }
     create_parent(to)?;
+    overwrite::check(to)?;
     let restored = restore_goal(store.clone(), plan, goal, to.to_owned()).await?;
     warn_if_before_index(&*store, arguments, restored.txid).await?;
     check(restored.path(), arguments.integrity_check)?;
@@ -173,6 +180,7 @@ async fn restore_once(
     {
         Mount::record_origin(restored.path(), cluster);
     }
+    overwrite::prepare(&restored, to)?;
     restored.persist(arguments.force)?;
     selected.mention_others(&arguments.address).await;
     if arguments.json {
@@ -194,7 +202,9 @@ async fn restore_once(
 fn restore_empty(to: &Path, arguments: &RestoreArguments) -> Result<String, BackupError> {
     if !arguments.dry_run {
         create_parent(to)?;
-        Restored::empty(to.to_owned())?.persist(arguments.force)?;
+        let restored = Restored::empty(to.to_owned())?;
+        overwrite::prepare(&restored, to)?;
+        restored.persist(arguments.force)?;
     }
     let name = escape_control(&to.display().to_string());
     Ok(skipped(

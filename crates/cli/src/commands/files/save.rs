@@ -9,6 +9,7 @@ use crate::output::progress::Progress;
 use crate::output::terminal;
 use sqlrep_backup::BackupKey;
 use sqlrep_server::Mount;
+use sqlrep_user_file::check_replaceable;
 use sqlrep_user_file::paths::with_suffix;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -77,6 +78,7 @@ pub(super) fn save_with(
     mounted::check_same_database(client, file).map_err(file_error(file))?;
     mounted::check_unused(file).map_err(file_error(file))?;
     check_no_journal(file)?;
+    check_replaceable(file).map_err(file_error(file))?;
     let directory = file
         .parent()
         .filter(|directory| *directory != Path::new(""));
@@ -88,6 +90,7 @@ pub(super) fn save_with(
     new.as_file().sync_all().map_err(file_error(file))?;
     // An application may have connected during a long download.
     mounted::check_unused(file).map_err(file_error(file))?;
+    check_replaceable(file).map_err(file_error(file))?;
     let was_mount = mounted::mounted_database(file)
         .map_err(file_error(file))?
         .is_some();
