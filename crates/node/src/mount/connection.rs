@@ -11,6 +11,7 @@ use super::reading::{Newest, snapshot_lost};
 use super::socket::Mount;
 use super::state::Mounts;
 use super::{GRACE, stopped};
+use crate::Lineage;
 use sqlrep_core::{ClusterId, LogIndex};
 use sqlrep_disk::SharedFile;
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, is_undecided};
@@ -242,7 +243,8 @@ impl Connection {
             return Ok(());
         };
         let ours = self.mounts.peers.member.cluster();
-        if ours == ClusterId(0) {
+        let is_former = Lineage(self.mounts.peers.stored_cluster).is_survivor_of(ours);
+        if ours == ClusterId(0) || is_former {
             return Err(super::unavailable("the node hasn't joined its cluster yet").into());
         }
         if ours.to_string() != *expected {

@@ -102,6 +102,7 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
         member,
         tcp: network.tcp.clone(),
         rules_max: options.rules_max,
+        stored_cluster: opened.identity.cluster,
     };
     let service = Arc::new(node_service(&options, &opened, peers, &network.peer)?);
     handler.attach(&service);

@@ -2,7 +2,7 @@
 
 use super::messages::{Description, PeerRequest, PeerResponse, call};
 use crate::machine::Member;
-use sqlrep_core::NodeId;
+use sqlrep_core::{ClusterId, NodeId};
 use sqlrep_sql::Rules;
 use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
@@ -18,6 +18,8 @@ pub(crate) struct Peers {
     pub(crate) tcp: Option<Arc<TcpTransport>>,
     /// The newest execution rules that this node allows.
     pub(crate) rules_max: Rules,
+    /// The cluster ID that the directory had when the node started.
+    pub(crate) stored_cluster: ClusterId,
 }
 
 impl Peers {

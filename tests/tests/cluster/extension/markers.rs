@@ -479,6 +479,27 @@ fn recovered_cluster_takes_the_markers() {
     restart(&mut cluster, 2);
 }
 
+/// A recovered node has its former cluster's ID until it has replayed its log.
+#[test]
+fn application_that_waits_for_a_recovered_node_connects_to_the_new_cluster() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    start(node, &[]);
+    node.execute_ok(CREATE);
+    assert!(node.stop().success());
+    let directory = node.directory.to_str().unwrap();
+    let run = sqlrep(&["recover", "--new-cluster", directory], "");
+    assert_eq!(run.code, Some(0), "{run:?}");
+
+    let connection = Bundled.open(path(node));
+    // Slow syncs delay the replay until the application has connected.
+    spawn(node, &["--sync-floor=300ms".to_owned()]);
+    assert_eq!(connection.run(READ), "kept");
+    assert!(node.stop().success());
+    start(node, &[]);
+    assert_eq!(connection.run(READ), "kept");
+}
+
 #[test]
 fn removed_node_serves_no_reads_and_the_health_check_needs_a_quorum() {
     let mut cluster = Mounted::start(&["--mount-reads=local"]);
