@@ -35,7 +35,7 @@ impl Builder {
         let directory = Directory::lock(&self.directory).await?;
         let (disk, env) = (&directory.disk, &directory.env);
         let identity = IdentityFile::load(&**disk)?.filter(|it| it.cluster.0 != 0);
-        let identity = identity.ok_or_else(|| invalid("the node has never joined a cluster"))?;
+        let identity = identity.ok_or_else(|| invalid(duties::NOT_JOINED))?;
         let options = sqlrep_raft_log::Options::default();
         let (log, _) = duties::open_log(disk, env, options, &identity, StorageError::clone)?;
         let before = log.state();
@@ -45,9 +45,7 @@ impl Builder {
         }
         if !duties::has_genesis(&log).map_err(|error| HostError::Log(Box::new(error)))? {
             duties::close_log(&log);
-            return Err(invalid(
-                "the node stopped before it had synced any data; recover another node",
-            ));
+            return Err(invalid(duties::NOT_JOINED));
         }
         let (node, peer) = (identity.node, self.peer(&identity));
         let cluster = duties::append_new_cluster(&log, node, peer, identity.cluster, &*env.entropy);
@@ -110,7 +108,7 @@ mod tests {
         host.stop().await.unwrap();
         keep_only_the_first_entry(directory.path());
         let error = node().recover().await.unwrap_err().to_string();
-        assert!(error.contains("before it had synced any data"), "{error}");
+        assert!(error.contains("before it had joined"), "{error}");
     }
 
     fn keep_only_the_first_entry(directory: &Path) {

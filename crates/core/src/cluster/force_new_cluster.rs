@@ -10,11 +10,14 @@
 //! cluster id, so the handshake rejects them until they rejoin with empty data directories.
 
 use crate::log_store::LogState;
+use crate::raft::wait;
 use crate::state::{Content, Envelope, Members, Metadata, Origin};
 use crate::{
-    ClusterId, ClusterMember, Entry, EntryId, LogIndex, NodeId, Payload, Peer, Term, Vote, codec,
+    ClusterId, ClusterMember, Entry, EntryId, LogIndex, LogStore, NodeId, Payload, Peer, Term,
+    Vote, codec,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 /// Returns the members if `payload` is a membership entry.
 #[must_use]
@@ -91,4 +94,83 @@ pub fn force_new_cluster(
         payload,
     });
     (vote, entries.collect())
+}
+
+/// Repeats the entries of a recovery after `durable`, if that state would hide them.
+///
+/// A node purges its log only after it has installed a snapshot. After a crash in between, a
+/// recovery appends its entries to a log that ends before the state, which it can't always read.
+pub(crate) async fn repeat_hidden_recovery(
+    log: &dyn LogStore,
+    durable: Option<EntryId>,
+) -> io::Result<()> {
+    let (Some(durable), Some(last)) = (durable, log.state().last) else {
+        return Ok(());
+    };
+    let first = LogIndex(last.index.0.saturating_sub(1));
+    if durable.term >= last.term || durable.index < first {
+        return Ok(());
+    }
+    let read = async |index: LogIndex| wait(|done| log.read(index..index.next(), 0, done)).await;
+    let renaming = read(last.index).await?;
+    if !renaming.iter().any(|entry| is_renaming(&entry.payload)) {
+        return Ok(());
+    }
+    let mut entries = read(first).await?;
+    entries.extend(renaming);
+    log.set_floor(Some(durable.index));
+    wait(|done| log.purge(durable, done)).await?;
+    let next = durable.index.max(last.index).next();
+    for (index, entry) in (next.0..).zip(&mut entries) {
+        entry.id.index = LogIndex(index);
+    }
+    wait(|done| log.append(entries, done)).await
+}
+
+fn is_renaming(payload: &Payload) -> bool {
+    let Payload::Command(command) = payload else {
+        return false;
+    };
+    Envelope::open(command).is_ok_and(|(it, _)| matches!(it.content, Content::Renamed { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::MemoryLog;
+
+    fn id(term: u64, index: u64) -> EntryId {
+        EntryId {
+            term: Term(term),
+            index: LogIndex(index),
+        }
+    }
+
+    /// The log has the entries 0 to 3 of term 1, and then those of a recovery.
+    #[tokio::test]
+    async fn the_entries_of_a_recovery_follow_any_state() {
+        for (durable, expected) in [(2, 5), (3, 5), (4, 7), (5, 7), (6, 8), (60, 62)] {
+            let log = MemoryLog::default();
+            let blank = |index| Entry {
+                id: id(1, index),
+                payload: Payload::Blank,
+            };
+            let old = Vec::from_iter((0..4).map(blank));
+            wait(|done| log.append(old, done)).await.unwrap();
+            let node = NodeId::new(1).unwrap();
+            let (_, added) = force_new_cluster(node, Peer::default(), ClusterId(2), &log.state());
+            wait(|done| log.append(added.clone(), done)).await.unwrap();
+            for _start in 0..2 {
+                let repeated = repeat_hidden_recovery(&log, Some(id(1, durable)));
+                repeated.await.unwrap();
+                assert_eq!(log.state().last, Some(id(2, expected)), "{durable}");
+                let range = LogIndex(expected - 1)..LogIndex(expected + 1);
+                let read = wait(|done| log.read(range, usize::MAX, done))
+                    .await
+                    .unwrap();
+                assert_eq!(read[0].payload, added[0].payload);
+                assert_eq!(read[1].payload, added[1].payload);
+            }
+        }
+    }
 }

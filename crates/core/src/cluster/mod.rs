@@ -44,6 +44,7 @@ mod stalled_disk;
 mod transfer;
 
 pub use diagnostics::OUTDATED_DIRECTORY;
+pub(crate) use force_new_cluster::repeat_hidden_recovery;
 pub use force_new_cluster::{
     force_new_cluster, members_in_metadata, members_in_payload, peer_in_metadata, peer_in_payload,
 };

@@ -25,7 +25,7 @@ mod stop;
 pub use leadership::Leadership;
 pub use status::{Counts, MemberStatus, Status};
 
-use crate::cluster::{Genesis, Membership};
+use crate::cluster::{Genesis, Membership, repeat_hidden_recovery};
 use crate::codec::CodecError;
 use crate::divergence::Integrity;
 use crate::peers::{PeerService, Peers};
@@ -141,6 +141,11 @@ impl<M: StateMachine> Member<M> {
         if !start.metadata.settings.is_empty() {
             inputs.machine.configure(&start.metadata.settings)?;
         }
+        let repeated = repeat_hidden_recovery(&*inputs.log, inputs.machine.durable().id);
+        repeated.await.map_err(|error| MemberError::Stored {
+            node,
+            what: error.to_string(),
+        })?;
         let state = LocalState::open(inputs, &start);
         let worker = apply_worker(state.clone(), start);
         let shared = RaftShared::new(state, worker, parts.transport);

@@ -147,7 +147,7 @@ impl LogAdapter {
 }
 
 /// Calls `start` and waits for its completion callback.
-async fn wait<T: Send + 'static>(start: impl FnOnce(Done<T>)) -> io::Result<T> {
+pub(crate) async fn wait<T: Send + 'static>(start: impl FnOnce(Done<T>)) -> io::Result<T> {
     match await_callback(start).await {
         Ok(result) => result.map_err(into_io),
         Err(_) => Err(io::Error::other(

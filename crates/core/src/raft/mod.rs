@@ -70,7 +70,7 @@ pub(crate) use addresses::Addresses;
 pub(crate) use describe::{describe, entry as describe_entry};
 pub(crate) use gate::HOLDER_DELAY_MAX;
 pub(crate) use handle::Raft;
-pub(crate) use log::LogAdapter;
+pub(crate) use log::{LogAdapter, wait};
 pub(crate) use members::{Change, ChangeOutcome};
 pub(crate) use propose::{Proposal, ProposalError};
 pub(crate) use shared::RaftShared;

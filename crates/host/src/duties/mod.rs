@@ -18,7 +18,7 @@ pub use lineage::Lineage;
 pub use locked_disk::DirectoryLock;
 pub use log::{check_log_present, checkpoint_and_close, explain_start_failure, open_log};
 pub use network::{ClusterWatch, REJOIN_WAIT, bind, enter_cluster};
-pub use new_cluster::{append_new_cluster, close_log, has_genesis, wait_for_log};
+pub use new_cluster::{NOT_JOINED, append_new_cluster, close_log, has_genesis, wait_for_log};
 pub use replace::replace;
 #[cfg(feature = "sql")]
 pub use sql::{common_rules, follow_rules, follow_sql_memory, handle_read_failure, read_on_worker};

@@ -9,6 +9,12 @@ use sqlrep_env::Entropy;
 use sqlrep_raft_log::RaftLog;
 use std::sync::mpsc;
 
+/// The error for a node without a stored cluster ID or a genesis entry. If it was installing its
+/// first snapshot, a start completes that.
+pub const NOT_JOINED: &str = "this node stopped before it had joined a cluster; recover another \
+    node. If none is left, start and stop this node, and try again. If that fails too, empty all \
+    data directories, and form the cluster again";
+
 /// Returns whether the log has reached the genesis entry, which is a cluster's first command.
 ///
 /// A stored cluster ID doesn't prove that, because a node can apply an entry before it has synced

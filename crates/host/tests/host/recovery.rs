@@ -66,7 +66,7 @@ async fn only_a_member_with_its_log_can_be_recovered() {
     assert!(site.node(0).recover().await.is_err());
     assert!(!site.directory(0).exists());
     drop(site.start::<Simple>(0).await);
-    assert_fails(site.node(0).recover().await, "never joined a cluster");
+    assert_fails(site.node(0).recover().await, "before it had joined");
 
     let alone = Site::new(1);
     let host = alone.start::<Simple>(0).await;

@@ -252,7 +252,10 @@ fn report_log(found: &LogSummary, report: &mut Report) {
         (Some(first), Some(last)) => {
             format!("entries {first} to {}, term {}", last.index, last.term)
         }
-        (None, Some(last)) => format!("all entries up to {} are purged", last.index),
+        (None, Some(last)) => format!(
+            "all entries up to {} are purged, term {}",
+            last.index, last.term
+        ),
         (_, None) => "no entries".to_owned(),
     };
     let mut text = format!("{entries}; {} segments", found.segments);

@@ -16,8 +16,9 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::{Env, UnixMillis};
-use sqlrep_host::duties::{append_new_cluster, close_log, has_genesis};
+use sqlrep_host::duties::{NOT_JOINED, append_new_cluster, close_log, has_genesis};
 use sqlrep_raft_log::RaftLog;
+use sqlrep_replica::entry_id;
 use sqlrep_store::{Options, Store};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +31,7 @@ pub struct Survivor {
     pub node: NodeId,
     /// The old and the new cluster ID.
     pub clusters: [ClusterId; 2],
-    /// The last entry in the node's log. Any acknowledged writes after it are lost.
+    /// The last entry that the node has. Any acknowledged writes after it are lost.
     pub last: Option<EntryId>,
     /// The timestamp that the leader assigned to this node's newest write, or `None` if the node
     /// has no writes.
@@ -65,24 +66,20 @@ impl StoppedDirectory {
     pub(super) fn recover(&self) -> Result<Survivor, NodeError> {
         let (disk, identity) = (&self.disk, &self.identity);
         if identity.cluster.0 == 0 {
-            let what = "this node does not belong to a cluster yet; start it normally to form \
-                        a new cluster";
-            return Err(NodeError::refused(what));
+            return Err(NodeError::refused(NOT_JOINED));
         }
         let node = identity.node;
         let log = self.open_log()?;
-        let state = log.state();
         let LastKnown {
+            last,
             written,
             mut members,
-            ..
         } = find_last_known(&log, identity, disk)?;
         let own = members.remove(&node).map(|member| member.peer);
         let peer =
             own.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?;
         if !has_genesis(&log).map_err(log_error)? {
-            let what = "this node stopped before it had synced any data; recover another node";
-            return Err(NodeError::refused(what));
+            return Err(NodeError::refused(NOT_JOINED));
         }
         mark_former_cluster(disk.clone(), identity.cluster).map_err(NodeError::database)?;
         let cluster = append_new_cluster(&log, node, peer, identity.cluster, &*self.env.entropy);
@@ -91,7 +88,7 @@ impl StoppedDirectory {
         let survivor = Survivor {
             node,
             clusters: [identity.cluster, cluster],
-            last: state.last,
+            last,
             written,
         };
         let identity = Identity {
@@ -113,6 +110,7 @@ impl StoppedDirectory {
 
 /// Information about the node, as found in its data directory.
 pub(super) struct LastKnown {
+    /// The end of the log, or of a snapshot that was installed just before a crash.
     pub(super) last: Option<EntryId>,
     /// The timestamp of the newest write.
     written: Option<UnixMillis>,
@@ -159,7 +157,7 @@ fn find_last_known(
     let members = members.or_else(|| members_in_metadata(&durable.side.core).filter(has_node));
     Ok(LastKnown {
         written: written.or_else(|| (stamp.0 > 0).then_some(stamp)),
-        last: log.state().last,
+        last: log.state().last.max(durable.position.map(entry_id)),
         members: members.unwrap_or_default(),
     })
 }
