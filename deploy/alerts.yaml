@@ -22,7 +22,7 @@ groups:
       - alert: SqlrepTwoClusters
         expr: sqlrep_problem{kind="two_clusters"} == 1
         annotations:
-          summary: "{{ $labels.instance }} may have formed a second cluster; stop it and see its log"
+          summary: "{{ $labels.instance }} is claimed by two clusters; its log says which nodes to stop"
       - alert: SqlrepNoLeader
         expr: sqlrep_problem{kind="no_leader"} == 1
         for: 30s

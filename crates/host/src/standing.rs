@@ -21,8 +21,8 @@ pub(crate) async fn enter_and_watch<M: StateMachine>(
     standing: watch::Sender<Standing>,
 ) {
     let awaits_calls = plan.expect == Some(1) && member.status().last.is_none();
-    let called = awaits_calls.then(|| tcp.clone());
-    if let Err(error) = duties::enter_cluster(&member, plan, called).await {
+    let entering = duties::enter_cluster(&member, plan, Some(tcp.clone()), awaits_calls);
+    if let Err(error) = entering.await {
         standing.send_replace(Some(Err(error)));
         return;
     }

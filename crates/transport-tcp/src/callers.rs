@@ -2,7 +2,8 @@
 //! this address. Such attempts reveal that this node may have lost its data directory.
 
 use crate::hello::{Hello, NodeInfo};
-use sqlrep_core::{MemberCall, NodeId};
+use crate::validate::differ;
+use sqlrep_core::{Lane, MemberCall, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,6 +20,8 @@ pub(crate) struct Callers {
     /// has no cluster.
     calls: BTreeMap<NodeId, MemberCall>,
     reported: Option<Instant>,
+    /// When a leader of the cluster that this node was recovered from was last reported.
+    former_leader: Option<Instant>,
 }
 
 impl Callers {
@@ -28,7 +31,23 @@ impl Callers {
 
     /// Returns whether a second cluster has been reported recently.
     pub(crate) fn is_claimed(&self) -> bool {
-        (self.reported).is_some_and(|at| at.elapsed() < 6 * REPORT_INTERVAL)
+        is_recent(self.reported)
+    }
+
+    /// Returns whether a leader of this node's former cluster has been reported recently.
+    pub(crate) fn has_former_leader(&self) -> bool {
+        is_recent(self.former_leader)
+    }
+
+    /// Returns whether `call` is from a leader of the cluster that this node was recovered from,
+    /// and it is time to report that. Only a leader with new entries uses that lane.
+    pub(crate) fn record_former_leader(&mut self, us: &NodeInfo, call: &Hello) -> bool {
+        let is_former_leader = call.lane == Lane::Append
+            && differ(us.cluster, call.caller.cluster)
+            && call
+                .expects
+                .is_some_and(|expected| is_survivor(us, expected));
+        is_former_leader && report_if_due(&mut self.former_leader)
     }
 
     /// Records `call`, regardless of the handshake's outcome. Returns the call if it is time to
@@ -51,23 +70,34 @@ impl Callers {
             }
             return None;
         }
-        // After a forced recovery, a surviving node keeps its directory but has left the caller's
-        // cluster on purpose.
-        let is_survivor = expected == us.node && expected != expected.name();
-        let is_due = (self.reported).is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
-        if !has_our_name || is_survivor || !is_due {
-            return None;
-        }
-        self.reported = Some(Instant::now());
-        Some(call)
+        let is_claim = has_our_name && !is_survivor(us, expected);
+        (is_claim && report_if_due(&mut self.reported)).then_some(call)
     }
+}
+
+/// After a forced recovery, a surviving node keeps its directory but has left the caller's cluster
+/// on purpose.
+fn is_survivor(us: &NodeInfo, expected: NodeId) -> bool {
+    expected == us.node && expected != expected.name()
+}
+
+fn is_recent(reported: Option<Instant>) -> bool {
+    reported.is_some_and(|at| at.elapsed() < 6 * REPORT_INTERVAL)
+}
+
+fn report_if_due(reported: &mut Option<Instant>) -> bool {
+    let is_due = reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
+    if is_due {
+        *reported = Some(Instant::now());
+    }
+    is_due
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::hello::tests::node_info;
-    use sqlrep_core::{ClusterId, Lane};
+    use sqlrep_core::ClusterId;
 
     fn id(name: u64, directory: u64) -> NodeId {
         NodeId::new(name).unwrap().for_directory(directory)
@@ -123,5 +153,25 @@ mod tests {
         assert!(callers.is_claimed());
         tokio::time::advance(6 * REPORT_INTERVAL).await;
         assert!(!callers.is_claimed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_leader_shows_a_survivor_that_its_former_cluster_runs() {
+        let mut callers = Callers::default();
+        let mut reports = |cluster, expected, lane| {
+            let call = Hello {
+                lane,
+                ..call(Some(expected))
+            };
+            callers.record_former_leader(&us(cluster), &call)
+        };
+        assert!(!reports(7, id(1, 5), Lane::Control));
+        assert!(!reports(7, id(1, 4), Lane::Append));
+        assert!(!reports(0, id(1, 5), Lane::Append));
+        assert!(!reports(node_info(2).cluster.0, id(1, 5), Lane::Append));
+        assert!(reports(7, id(1, 5), Lane::Append));
+        assert!(callers.has_former_leader() && !callers.is_claimed());
+        tokio::time::advance(6 * REPORT_INTERVAL).await;
+        assert!(!callers.has_former_leader());
     }
 }

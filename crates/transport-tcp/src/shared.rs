@@ -8,7 +8,7 @@ use crate::options::Counters;
 use crate::self_connect::SelfConnectDetector;
 use crate::sockets::{Halves, Sockets};
 use crate::{Capabilities, Options, resolve, validate};
-use sqlrep_core::{DirectoryId, Lane, Link, NodeId, Peer, TransportError};
+use sqlrep_core::{ClusterId, DirectoryId, Lane, Link, NodeId, Peer, TransportError};
 use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::io;
@@ -44,6 +44,8 @@ pub(crate) struct TransportState {
     pub(crate) origins: BTreeMap<NodeId, IpAddr>,
     /// See [`TcpTransport::other_mode`](crate::TcpTransport::other_mode).
     pub(crate) other_mode: Option<String>,
+    /// See [`TcpTransport::other_cluster`](crate::TcpTransport::other_cluster).
+    pub(crate) other_cluster: Option<(NodeId, ClusterId, ClusterId)>,
     open_links: Vec<Weak<LinkState>>,
     closed: bool,
 }
@@ -111,6 +113,7 @@ impl Shared {
                 callers: Callers::default(),
                 origins: BTreeMap::new(),
                 other_mode: None,
+                other_cluster: None,
                 open_links: Vec::new(),
                 closed: false,
             }),
@@ -141,6 +144,14 @@ impl Shared {
     pub(crate) fn record_call(&self, us: &NodeInfo, call: &Hello) {
         if call.caller.cluster.0 != 0 && call.expects.map(NodeId::name) == Some(us.node.name()) {
             self.record_mode(us, &call.caller);
+        }
+        if self.state().callers.record_former_leader(us, call) {
+            tracing::error!(
+                leader = %call.caller.node,
+                other_cluster = %call.caller.cluster,
+                "the cluster that this node was recovered from accepts writes again; stop its \
+                 nodes, and save what they have accepted before you empty their data directories"
+            );
         }
         let Some(call) = self.state().callers.record(us, call) else {
             return;
@@ -254,7 +265,12 @@ impl Shared {
         let halves = opening.await.map_err(|error| failed(error.into()))?;
         let (mut reading, mut writing) = halves;
         let validator = |listener: &NodeInfo| self.validate_listener(&call, peer, listener);
-        let observe = |listener: &NodeInfo| self.record_mode(&us, listener);
+        let observe = |listener: &NodeInfo| {
+            self.record_mode(&us, listener);
+            if validate::differ(us.cluster, listener.cluster) {
+                self.state().other_cluster = Some((listener.node, listener.cluster, us.cluster));
+            }
+        };
         let called = handshake::call(&mut reading, &mut writing, &call, observe, validator);
         let limit = self.options.handshake_timeout;
         let called = self

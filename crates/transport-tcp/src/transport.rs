@@ -154,6 +154,21 @@ impl TcpTransport {
         self.shared.state().callers.is_claimed()
     }
 
+    /// Returns whether the cluster that this node was recovered from has recently had a leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_former_leader(&self) -> bool {
+        self.shared.state().callers.has_former_leader()
+    }
+
+    /// Returns the last node that this node has called and found in another cluster, that cluster,
+    /// and this node's own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn other_cluster(&self) -> Option<(NodeId, ClusterId, ClusterId)> {
+        self.shared.state().other_cluster
+    }
+
     /// Returns the statistics since startup.
     #[must_use]
     pub fn stats(&self) -> Stats {

@@ -33,7 +33,7 @@ pub(crate) struct RecoverArguments {
     pub(crate) pass_over: Option<u64>,
 
     /// After a permanent loss of quorum, form a new cluster from this node's data alone. Writes
-    /// that this node has not received are lost
+    /// that this node has not synced are lost
     #[arg(long, conflicts_with = "pass_over")]
     pub(crate) new_cluster: bool,
 
@@ -108,7 +108,7 @@ fn describe_new_cluster(survivor: &Survivor) -> String {
          Writes that were acknowledged after that entry are lost.\n\
          Start this node with its usual command line. Then start the other nodes with empty data \
          directories,\n\
-         so that they join it. Nodes that still have their old data are rejected.\n"
+         and with this node's address in --join. Keep nodes with their old data stopped.\n"
     )
 }
 

@@ -208,7 +208,7 @@ pub(crate) fn detect_wrong_cluster(
     }
     Some(format!(
         "{address} rejected this node: {why}; restore this node's own data directory, or correct \
-         the addresses"
+         the addresses. After a recovery, stop the nodes that still have the old data instead"
     ))
 }
 

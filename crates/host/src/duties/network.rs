@@ -1,5 +1,6 @@
 //! Binds a member's address, enters its cluster, and tells the transport whom to admit.
 
+use super::lineage::Lineage;
 use crate::HostError;
 use sqlrep_core::{
     BootstrapPlan, Cluster, ClusterId, JoinOutcome, Member, MemberError, StateMachine,
@@ -38,14 +39,16 @@ pub async fn bind(sockets: &dyn Sockets, address: &str) -> Result<Box<dyn Listen
     })
 }
 
-/// Forms or joins a cluster. `called` is the transport of a new node that waits to be called by a
+/// Forms or joins a cluster. With `awaits_calls`, the node is new, and waits to be called by a
 /// former cluster.
 pub async fn enter_cluster<M: StateMachine>(
     member: &Member<M>,
     plan: BootstrapPlan,
-    called: Option<Arc<TcpTransport>>,
+    tcp: Option<Arc<TcpTransport>>,
+    awaits_calls: bool,
 ) -> Result<JoinOutcome, MemberError> {
-    tokio::select! {
+    let called = tcp.clone().filter(|_| awaits_calls);
+    let entered = tokio::select! {
         biased;
         entered = Box::pin(member.join_or_bootstrap(plan)) => entered,
         mode = wait_for_other_mode(called) => Err(MemberError::Refused {
@@ -54,7 +57,19 @@ pub async fn enter_cluster<M: StateMachine>(
                  changing the mode, a node of the old cluster is still running; stop it"
             ),
         }),
+    };
+    // The nodes that a recovery left behind may be a majority of the old cluster.
+    if let Some((node, cluster, own)) = tcp.and_then(|tcp| tcp.other_cluster())
+        && Lineage(cluster).is_survivor_of(own)
+    {
+        let what = format!(
+            "a recovery has replaced this node's cluster with cluster {cluster}, to which node \
+             {node} belongs; to join it, start this node with an empty data directory. To keep the \
+             old cluster instead, first stop the nodes of the new one"
+        );
+        return Err(MemberError::Refused { what });
     }
+    entered
 }
 
 /// Waits until a cluster in another mode calls. Its members can't send this node their addresses,

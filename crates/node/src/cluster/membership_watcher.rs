@@ -90,16 +90,16 @@ impl MembershipWatcher {
     }
 }
 
-/// Forms or joins a cluster, and publishes the outcome in `state`. `called` is the transport of a
-/// new node that waits to be called by a former cluster.
+/// Runs [`enter_cluster`], and publishes the outcome in `state`.
 pub(crate) async fn join_cluster(
     member: Member,
     plan: BootstrapPlan,
     settings: StoredSettings,
-    called: Option<Arc<TcpTransport>>,
+    tcp: Option<Arc<TcpTransport>>,
+    awaits_calls: bool,
     state: watch::Sender<JoinState>,
 ) {
-    let entered = enter_cluster(&member, plan, called).await;
+    let entered = enter_cluster(&member, plan, tcp, awaits_calls).await;
     state.send_replace(match entered {
         Ok(how) => {
             tracing::info!(?how, "this node is a cluster member");

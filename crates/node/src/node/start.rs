@@ -158,7 +158,7 @@ fn run(
     let mut spawn = |task: BoxFuture<'static, ()>| drop(tasks.spawn(alarm.watch(task)));
     let settings = identity.settings.clone();
     let awaits_calls = plan.join.is_empty() && log.state().last.is_none();
-    let called = network.tcp.clone().filter(|_| awaits_calls);
+    let tcp = network.tcp.clone();
     let (settings_failure, settings_failed) = watch::channel(None);
     let watcher = MembershipWatcher {
         cluster: ClusterWatch::new(member.membership(), network.tcp),
@@ -216,7 +216,12 @@ fn run(
         });
     let (sender, join_state) = watch::channel(JoinState::Waiting);
     spawn(Box::pin(join_cluster(
-        member, plan, settings, called, sender,
+        member,
+        plan,
+        settings,
+        tcp,
+        awaits_calls,
+        sender,
     )));
     Node {
         service,

@@ -1,10 +1,13 @@
 //! Recovery from quorum loss, and the warning for a cluster that can't tolerate the loss of a node.
 
+use crate::clients::invalid_input::copy_directory;
+use crate::harness::client::Outcome;
 use crate::harness::cluster::Cluster;
 use crate::harness::command::sqlrep;
 use crate::harness::mode::test_in_both_modes;
+use crate::harness::process::NodeProcess;
 use crate::harness::waiting::until;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// Nodes that recover with `peers.json` form a second cluster if a survivor seems to have none, and
@@ -72,17 +75,17 @@ fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {
         cluster.nodes[1].is_ready().then_some(())
     });
     cluster.nodes[1].execute_ok("INSERT INTO t VALUES (2)");
-    // A former member can't rejoin with its old data.
-    cluster.nodes[0].spawn(&bootstrap_flags);
-    until("the former member is rejected", || {
-        let log = cluster.nodes[0].stderr();
-        log.contains("a node is using a data directory of another cluster")
-            .then_some(())
-    });
-    assert!(!cluster.nodes[0].is_ready());
-    cluster.nodes[0].kill();
+    // With their old data, the former members would be a majority of the old cluster.
     for lost in [0, 2] {
-        std::fs::remove_dir_all(&cluster.nodes[lost].directory).unwrap();
+        cluster.nodes[lost].spawn(&bootstrap_flags);
+        cluster.nodes[lost].expect_exit();
+    }
+    for lost in [0, 2] {
+        let node = &mut cluster.nodes[lost];
+        assert_eq!(node.wait_for_exit().code(), Some(3));
+        let log = node.stderr();
+        assert!(log.contains("a recovery has replaced"), "{log}");
+        std::fs::remove_dir_all(&node.directory).unwrap();
     }
     cluster.start_all();
     assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[51]]));
@@ -110,6 +113,91 @@ fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {
     assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[51]]));
 }
 
+/// The other nodes were only cut off, and never restart.
+#[test]
+fn a_survivor_reports_that_its_former_cluster_accepts_writes() {
+    let mut cluster = Cluster::start(3);
+    cluster
+        .nodes
+        .iter()
+        .for_each(NodeProcess::wait_until_joined);
+    cluster.nodes[0].execute_ok("CREATE TABLE t(a)");
+    assert!(cluster.nodes[0].stop().success());
+    cluster.nodes[1..].iter().for_each(NodeProcess::pause);
+    recover(&cluster, 0);
+    cluster.nodes[0].spawn(&[]);
+    until("the survivor is ready", || {
+        cluster.nodes[0].is_ready().then_some(())
+    });
+    cluster.nodes[0].wait_until_joined();
+    cluster.nodes[1..].iter().for_each(NodeProcess::resume);
+    until("the former cluster accepts a write", || {
+        let outcome = cluster.nodes[1].execute("INSERT INTO t VALUES (2)");
+        matches!(outcome, Outcome::Committed).then_some(())
+    });
+    let problems = until("the problem is reported", || {
+        let (_, problems) = cluster.nodes[0].get("/v1/problems")?;
+        problems.contains("two_clusters").then_some(problems)
+    });
+    assert!(problems.contains("was recovered from"), "{problems}");
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
+}
+
+/// A node purges its log only after it has installed a snapshot, and can crash in between.
+fn survivor_whose_snapshot_is_ahead_of_its_log_keeps_that_snapshot() {
+    let mut cluster = Cluster::start_aged(3);
+    cluster
+        .nodes
+        .iter()
+        .for_each(NodeProcess::wait_until_joined);
+    cluster.nodes[0].execute_ok("CREATE TABLE t(a)");
+    cluster.assert_same_checksums();
+    assert!(cluster.nodes[2].stop().success());
+    let log = cluster.nodes[2].directory.join("log");
+    let old_log = cluster.nodes[2].directory.with_extension("old");
+    copy_directory(&log, &old_log);
+    let generations = cluster.nodes[2].generations();
+
+    let mut rows = 0;
+    until("the other nodes have purged their logs", || {
+        cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
+        rows += 1;
+        let has_purged =
+            |node: &NodeProcess| node.status()["sqlrep"]["purged_index"].as_u64() > Some(50);
+        cluster.nodes[..2].iter().all(has_purged).then_some(())
+    });
+    let flags = cluster.bootstrap_flags();
+    cluster.nodes[2].spawn(&flags);
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[rows]]));
+    assert_ne!(cluster.nodes[2].generations(), generations);
+    assert!(cluster.nodes[2].stop().success());
+    cluster.nodes[..2].iter_mut().for_each(NodeProcess::kill);
+    // The vote is saved before a snapshot is received.
+    std::fs::copy(log.join("vote"), old_log.join("vote")).unwrap();
+    std::fs::remove_dir_all(&log).unwrap();
+    std::fs::rename(&old_log, &log).unwrap();
+
+    let report = recover(&cluster, 2);
+    assert!(report["last_index"].as_u64() > Some(50), "{report}");
+    for lost in &cluster.nodes[..2] {
+        std::fs::remove_dir_all(&lost.directory).unwrap();
+    }
+    cluster.start_all();
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[rows]]));
+    assert_eq!(
+        cluster.nodes[0].status()["sqlrep"]["cluster"],
+        report["cluster"]
+    );
+}
+
+/// Recovers a stopped node, and returns the command's report.
+fn recover(cluster: &Cluster, at: usize) -> Value {
+    let directory = data_directory(cluster, at);
+    let run = sqlrep(&["recover", "--new-cluster", "--json", directory], "");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    serde_json::from_str(&run.out).unwrap()
+}
+
 fn data_directory(cluster: &Cluster, at: usize) -> &str {
     cluster.nodes[at].directory.to_str().unwrap()
 }
@@ -134,4 +222,7 @@ fn cluster_with_two_voters_warns() {
     assert!(cluster.leader() < 3);
 }
 
-test_in_both_modes!(survivor_forms_a_new_cluster_that_wiped_members_rejoin,);
+test_in_both_modes!(
+    survivor_forms_a_new_cluster_that_wiped_members_rejoin,
+    survivor_whose_snapshot_is_ahead_of_its_log_keeps_that_snapshot
+);
