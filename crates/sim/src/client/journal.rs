@@ -54,7 +54,7 @@ const LARGE_REPLY: usize = 400;
 const LONG: usize = 1_100;
 
 /// Size of a file that is large enough to be replicated in more than one part.
-const LARGE_FILE_BYTES: usize = 5 << 19;
+pub(crate) const LARGE_FILE_BYTES: usize = 5 << 19;
 
 /// Creates the HTTP API of one process.
 pub(crate) fn api(world: &World, machine: &Machine, node: &Node, boot: u64) -> Arc<InProcess> {
@@ -313,8 +313,13 @@ impl JournalClient {
 
     async fn load_file(&mut self) -> CallResult {
         let id = self.world.unique();
+        // The disk trial is short, and should meet the largest entries.
+        let percent = match self.world.stage() {
+            Stage::DiskTrial => 50,
+            _ => 3,
+        };
         // A part must fit into half a log segment, or a full disk would not be noticed in time.
-        let is_large = !self.machine.shape.full_disks && self.random.chance(3);
+        let is_large = !self.machine.shape.full_disks && self.random.chance(percent);
         let words = if is_large { LARGE_FILE_BYTES / 8 } else { 8 };
         let ballast = (0..words).flat_map(|_| self.random.any().to_le_bytes());
         let ballast: Vec<u8> = ballast.collect();

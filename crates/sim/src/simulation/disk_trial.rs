@@ -2,6 +2,7 @@
 //! each fault (safety rule 52: stalled disks).
 
 use super::{HEALED_MAX, Simulation};
+use crate::client::journal::LARGE_FILE_BYTES;
 use crate::config::UNSYNCED_BYTES_MAX;
 use crate::hanging::Hang;
 use crate::machine::{Machine, name};
@@ -26,6 +27,9 @@ const STEADY: Duration = Duration::from_secs(2);
 
 /// The most unsynced bytes on a leader: the limit, and the entries that were admitted below it.
 const BACKLOG_MAX: usize = 4 * UNSYNCED_BYTES_MAX;
+
+/// The same with loads. One load runs at a time, and both parts of a file are admitted together.
+const BACKLOG_WITH_LOAD_MAX: usize = BACKLOG_MAX + LARGE_FILE_BYTES;
 
 /// Number of entries that a node may lag behind and still count as healthy.
 const LAG_MAX: u64 = 50;
@@ -162,8 +166,12 @@ impl Simulation {
         done: impl Fn(&Self) -> bool,
     ) -> bool {
         let deadline = self.world.now() + limit;
+        let backlog_max = match self.shape.file_loads {
+            true => BACKLOG_WITH_LOAD_MAX,
+            false => BACKLOG_MAX,
+        };
         let is_swamped =
-            || machine.led_term().is_some() && unsynced_bytes(machine) > BACKLOG_MAX as f64;
+            || machine.led_term().is_some() && unsynced_bytes(machine) > backlog_max as f64;
         self.until(limit, |it| done(it) || is_swamped());
         if is_swamped() {
             let node = name(machine.number);
