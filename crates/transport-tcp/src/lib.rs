@@ -80,5 +80,7 @@ pub use encrypted::{LinkTls, TlsSockets};
 pub use link_sockets::sockets_over;
 pub use options::{Identity, Options, Stats};
 pub use rendezvous::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
+#[doc(hidden)]
+pub use shared::OtherCluster;
 pub use sockets::{Halves, Listener, ReadHalf, Sockets, WriteHalf, system_sockets};
 pub use transport::TcpTransport;

@@ -30,6 +30,18 @@ const ORIGINS_MAX: usize = 1024;
 /// See [`TcpTransport::set_release_check`](crate::TcpTransport::set_release_check).
 pub(crate) type ReleaseCheck = Box<dyn Fn(&str) -> Result<(), String> + Send>;
 
+/// A node that was called and found in another cluster.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct OtherCluster {
+    /// The node that was called.
+    pub node: NodeId,
+    /// The cluster of that node.
+    pub cluster: ClusterId,
+    /// The caller's cluster at the time of the call.
+    pub own_cluster: ClusterId,
+}
+
 /// This node's identity, cluster membership and links.
 ///
 /// Invariant: no link is added after the transport is closed.
@@ -45,7 +57,7 @@ pub(crate) struct TransportState {
     /// See [`TcpTransport::other_mode`](crate::TcpTransport::other_mode).
     pub(crate) other_mode: Option<String>,
     /// See [`TcpTransport::other_cluster`](crate::TcpTransport::other_cluster).
-    pub(crate) other_cluster: Option<(NodeId, ClusterId, ClusterId)>,
+    pub(crate) other_cluster: Option<OtherCluster>,
     open_links: Vec<Weak<LinkState>>,
     closed: bool,
 }
@@ -268,7 +280,11 @@ impl Shared {
         let observe = |listener: &NodeInfo| {
             self.record_mode(&us, listener);
             if validate::differ(us.cluster, listener.cluster) {
-                self.state().other_cluster = Some((listener.node, listener.cluster, us.cluster));
+                self.state().other_cluster = Some(OtherCluster {
+                    node: listener.node,
+                    cluster: listener.cluster,
+                    own_cluster: us.cluster,
+                });
             }
         };
         let called = handshake::call(&mut reading, &mut writing, &call, observe, validator);

@@ -3,7 +3,7 @@
 use crate::hello::{Hello, NodeInfo};
 use crate::listen;
 use crate::options::TEXT_BYTES_MAX;
-use crate::shared::{Arrival, ReleaseCheck, Shared, resolve_all, wait_for_close};
+use crate::shared::{Arrival, OtherCluster, ReleaseCheck, Shared, resolve_all, wait_for_close};
 use crate::sockets::{Listener, Sockets, SystemSockets};
 use crate::{Capabilities, Identity, Options, Stats};
 use async_trait::async_trait;
@@ -161,11 +161,10 @@ impl TcpTransport {
         self.shared.state().callers.has_former_leader()
     }
 
-    /// Returns the last node that this node has called and found in another cluster, that cluster,
-    /// and this node's own.
+    /// Returns the last node that this node has called and found in another cluster.
     #[doc(hidden)]
     #[must_use]
-    pub fn other_cluster(&self) -> Option<(NodeId, ClusterId, ClusterId)> {
+    pub fn other_cluster(&self) -> Option<OtherCluster> {
         self.shared.state().other_cluster
     }
 

@@ -5,7 +5,7 @@ use crate::HostError;
 use sqlrep_core::{
     BootstrapPlan, Cluster, ClusterId, JoinOutcome, Member, MemberError, StateMachine,
 };
-use sqlrep_transport_tcp::{Listener, Sockets, TcpTransport};
+use sqlrep_transport_tcp::{Listener, OtherCluster, Sockets, TcpTransport};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -59,9 +59,10 @@ pub async fn enter_cluster<M: StateMachine>(
         }),
     };
     // The nodes that a recovery left behind may be a majority of the old cluster.
-    if let Some((node, cluster, own)) = tcp.and_then(|tcp| tcp.other_cluster())
-        && Lineage(cluster).is_survivor_of(own)
+    if let Some(other) = tcp.and_then(|tcp| tcp.other_cluster())
+        && Lineage(other.cluster).is_survivor_of(other.own_cluster)
     {
+        let OtherCluster { node, cluster, .. } = other;
         let what = format!(
             "a recovery has replaced this node's cluster with cluster {cluster}, to which node \
              {node} belongs; to join it, start this node with an empty data directory. To keep the \

@@ -248,7 +248,7 @@ impl Connection {
             return Err(super::unavailable("the node hasn't joined its cluster yet").into());
         }
         if ours.to_string() != *expected {
-            // A recovered cluster has its former ID until the log has been replayed.
+            // A node that joins a recovered cluster passes through the former ID in its log.
             if !self.mounts.peers.is_caught_up() {
                 return Err(super::unavailable("the node hasn't caught up yet").into());
             }
