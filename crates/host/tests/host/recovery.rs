@@ -40,6 +40,7 @@ async fn a_survivor_forms_a_new_cluster_that_only_empty_nodes_can_join<C: Counte
     let a = site.start::<C>(0).await;
     assert_eq!(C::count(&a).await.unwrap(), 2);
     let outdated = site.start::<C>(1).await;
+    assert_fails(C::add(&outdated, "old").await, "a recovery has replaced");
     let served = outdated.member().catch_up(Duration::from_secs(2)).await;
     assert!(served.is_err() && a.member().status().members.len() == 1);
     assert_eq!(C::add(&a, "second").await.unwrap(), 2);

@@ -479,6 +479,31 @@ fn recovered_cluster_takes_the_markers() {
     restart(&mut cluster, 2);
 }
 
+/// Follows the way back in `docs/reference/node.md`.
+#[test]
+fn node_that_was_recovered_by_mistake_returns_to_its_cluster() {
+    let mut cluster = Mounted::start(&[]);
+    cluster.nodes.iter_mut().for_each(wait_until_mounted);
+    cluster.nodes[0].execute_ok(CREATE);
+    cluster.assert_same_checksums();
+    assert!(cluster.nodes[0].stop().success());
+    // The node would exit if it reached its former cluster while it starts.
+    cluster.nodes[1..].iter().for_each(NodeProcess::pause);
+    let directory = cluster.nodes[0].directory.to_str().unwrap();
+    let run = sqlrep(&["recover", "--new-cluster", directory], "");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    start(&mut cluster.nodes[0], &[]);
+    cluster.nodes[0].execute_ok("UPDATE t SET v = 'discarded'");
+    cluster.nodes[1..].iter().for_each(NodeProcess::resume);
+
+    lose_data(&mut cluster.nodes[0]);
+    fs::remove_file(cluster.marker(0)).unwrap();
+    cluster.spawn(0);
+    wait_until_mounted(&mut cluster.nodes[0]);
+    assert_eq!(Bundled.open(cluster.marker(0)).run(READ), "kept");
+    assert_eq!(cluster.query_all(READ), json!([["kept"]]));
+}
+
 /// A recovered node has its former cluster's ID until it has replayed its log.
 #[test]
 fn application_that_waits_for_a_recovered_node_connects_to_the_new_cluster() {

@@ -23,9 +23,7 @@ fn a_starting_survivor_announces_only_its_new_cluster() {
     let visitor = visitor.unwrap().0;
     for _ in 0..5 {
         cluster.kill_all_for_recovery_of(0);
-        let recover = ["recover", "--new-cluster", data_directory(&cluster, 0)];
-        let run = sqlrep(&recover, "");
-        assert_eq!(run.code, Some(0), "{run:?}");
+        recover(&cluster, 0);
         let node = &mut cluster.nodes[0];
         node.spawn(&[]);
         let (client, mut announced) = (node.client.clone(), BTreeSet::new());
