@@ -11,7 +11,6 @@
     reason = "this is a command-line program"
 )]
 
-mod api;
 mod apps;
 mod backups;
 mod cargo;
@@ -68,9 +67,6 @@ const USAGE: &str = "usage: cargo xtask <TASK>
 Checks and generated files:
   tidy                    check the project's conventions
   rules                   list the tests of each safety rule
-  api [--release]         regenerate the listing of the public API; --release freezes it
-  api --list DIR | --compare OLD NEW
-                          print the API of a checkout, or the breaks between two checkouts
   settings                regenerate the command reference and the tables of a node's flags
   docs                    regenerate the charts and the index of the crates, and build the manual
   licences                regenerate the list of third-party licenses
@@ -165,7 +161,6 @@ fn run(words: &[&str]) -> ExitCode {
         ["install"] => install::run(&Tree::read()),
         ["install", "--git"] => install::run_git(&Tree::read()),
         ["upgrade", ref programs @ ..] => upgrade::run(&Tree::read(), programs),
-        ["api", ref words @ ..] => api::run(&Tree::read(), words),
         ["docs"] => docs::run(&Tree::read()),
         ["rules"] => rules::print(&Tree::read()),
         ["licences"] => licences::write(&Tree::read()),
@@ -193,7 +188,6 @@ fn tidy() -> ExitCode {
         ("targets", targets::check(&tree)),
         ("modules", modules::check(&tree)),
         ("signatures", signatures::check(&tree)),
-        ("api", api::check(&tree)),
         ("source", source::check(&tree)),
         ("width", width::check(&tree)),
         ("rules", rules::check(&tree)),

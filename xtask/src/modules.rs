@@ -98,7 +98,6 @@ const BACKUP: Layout = Layout {
         ("fake_cloud", 12),
         ("full_backup", 12),
         ("rotation", 12),
-        ("deprecated", 13),
     ],
     allows_cycles: false,
 };
@@ -141,7 +140,6 @@ const HTTP_API: Layout = Layout {
         ("dispatch", 8),
         ("in_process", 9),
         ("server", 9),
-        ("deprecated", 10),
     ],
     allows_cycles: false,
 };
@@ -159,7 +157,6 @@ const CORE: Layout = Layout {
         ("member", 7),
         ("memory", 8),
         ("conformance", 9),
-        ("deprecated", 10),
     ],
     allows_cycles: true,
 };
@@ -189,7 +186,6 @@ const NODE: Layout = Layout {
         ("recovery", 8),
         ("node", 9),
         ("builder", 10),
-        ("deprecated", 10),
     ],
     allows_cycles: false,
 };

@@ -24,8 +24,6 @@
 mod certificates;
 #[cfg(feature = "users")]
 mod databases;
-#[cfg(feature = "users")]
-mod deprecated;
 mod error;
 mod expiry;
 #[cfg(feature = "http")]
@@ -46,9 +44,6 @@ mod watched;
 #[cfg(feature = "users")]
 #[doc(hidden)]
 pub use databases::matches_any;
-#[cfg(feature = "users")]
-#[allow(deprecated, reason = "re-exports the deprecated names")]
-pub use deprecated::{Admitted, hashed};
 pub use error::AccessError;
 #[cfg(feature = "jwt")]
 pub use jwt::{JwtAccess, JwtKeys, JwtRejection};

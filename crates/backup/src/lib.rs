@@ -30,7 +30,6 @@ pub mod configuration;
 mod credentials;
 #[doc(hidden)]
 pub mod databases;
-mod deprecated;
 #[cfg(feature = "places")]
 mod destination;
 mod encryption;
@@ -83,7 +82,6 @@ mod writer;
 #[doc(hidden)]
 pub use blocking::limit_blocking_jobs;
 pub use compactor::{Compactor, Job};
-pub use deprecated::*;
 #[cfg(feature = "places")]
 pub use destination::{Config, ConfigEntry, Database, DatabaseDirectory, Destination, LogSettings};
 #[doc(hidden)]

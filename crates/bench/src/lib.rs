@@ -32,7 +32,6 @@ mod affinity;
 #[doc(hidden)]
 pub mod compare;
 mod cpu;
-mod deprecated;
 pub mod embedded;
 mod error;
 pub mod growth;
@@ -48,8 +47,6 @@ pub mod sizes;
 mod slice;
 pub mod store;
 
-#[allow(deprecated, reason = "keeps the old names available")]
-pub use deprecated::floored;
 pub use error::BenchError;
 pub use raw::PROBE_FACTOR_MAX;
 pub use report::{Report, Row, Target};

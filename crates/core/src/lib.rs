@@ -39,7 +39,6 @@ mod codec;
 pub mod conformance;
 mod databases;
 mod deadline;
-mod deprecated;
 mod divergence;
 mod entry;
 mod error;
@@ -75,11 +74,6 @@ pub use databases::{
     Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, DatabaseSummary,
     Databases, FORK_BYTES_MAX, UserChange,
 };
-#[allow(deprecated, reason = "the former names remain available")]
-pub use deprecated::{
-    AskError, Closing, Committing, Entered, EntryEnd, Stepped, Which, alone, is_name, place_at,
-    place_in,
-};
 pub use divergence::{ComparedMember, Comparison};
 pub use entry::{Entry, Payload, Vote};
 pub use error::MemberError;
@@ -111,8 +105,6 @@ pub use transport::{
 pub use write::{
     CommitOutcome, PendingStep, ReserveOptions, Reserved, Route, WriterHolder, Written,
 };
-#[doc(hidden)]
-pub use {state::InvalidKey as NoKey, state_machine::NoInterrupt as NothingRuns};
 
 /// Whether this build asserts invariants, as tests and the simulation do.
 #[doc(hidden)]

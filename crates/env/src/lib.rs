@@ -32,7 +32,6 @@ mod backoff;
 mod budget;
 mod capacity;
 mod database_id;
-mod deprecated;
 mod fair_queue;
 mod inline;
 mod latency;
@@ -55,8 +54,6 @@ pub use budget::{MemoryBudget, Reservation};
 pub use capacity::Capacity;
 #[doc(hidden)]
 pub use database_id::DatabaseId;
-#[expect(deprecated, reason = "the former names stay available")]
-pub use deprecated::{Room, Share};
 #[doc(hidden)]
 pub use fair_queue::FairQueue;
 pub use inline::InlineExecutor;

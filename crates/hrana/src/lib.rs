@@ -23,7 +23,6 @@ mod batch;
 mod baton;
 mod codes;
 mod connection;
-mod deprecated;
 mod error;
 mod http;
 mod offload;
@@ -39,8 +38,6 @@ mod websocket;
 mod ws_session;
 
 pub use connection::{ChangeCounts, Connection, StatementResult, parameters, statements};
-#[allow(deprecated, reason = "re-exports the deprecated names")]
-pub use deprecated::{Answer, Counted, Door, Ran};
 pub use error::HranaError;
 pub use http::{HttpResponse, PATHS};
 pub use offload::{OFFLOAD_BYTES_MIN, offload};

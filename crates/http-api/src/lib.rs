@@ -46,7 +46,6 @@ mod access;
 mod admin;
 mod body_memory;
 mod changes;
-mod deprecated;
 mod dispatch;
 mod format;
 mod in_process;

@@ -37,7 +37,6 @@ mod builder;
 mod changes;
 pub mod check;
 mod cluster;
-mod deprecated;
 pub mod directory;
 mod error;
 mod extensions;
@@ -68,8 +67,6 @@ mod timeouts;
 pub use backup::LastNode;
 pub use builder::NodeBuilder;
 pub use cluster::JoinState;
-#[allow(deprecated, reason = "the old names stay exported")]
-pub use deprecated::{Entering, Surroundings};
 pub use error::{Failure, NodeError};
 pub use inline::mark_client_thread;
 pub use mount::{BoardFile, PageService, PageServiceOptions};
@@ -80,8 +77,6 @@ pub use node::Ancestry;
 pub use node::Node;
 #[doc(hidden)]
 pub use node::{MountedDatabase, NamedMounts};
-#[doc(hidden)]
-pub use options::JoinAuthorizer as Door;
 #[doc(hidden)]
 pub use options::OwnSockets;
 pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};

@@ -196,10 +196,6 @@ pub struct NodeOptions {
     /// The `host:port` at which this node serves each additional client protocol, by protocol
     /// name. Any member can look these up with [`sqlrep_service::Admin::advertised_address`].
     pub advertised: BTreeMap<String, String>,
-    /// The `host:port` at which this node serves dqlite clients. An entry for `"dqlite"` in
-    /// `advertised` takes precedence.
-    #[deprecated(note = "add an entry for \"dqlite\" to `advertised`")]
-    pub dqlite_advertised: Option<String>,
     /// The Raft addresses of the members to join. They may include this node's own address.
     pub join: Vec<String>,
     /// Forms a cluster of this many nodes once all nodes in `join` are reachable and empty.
@@ -392,8 +388,6 @@ impl NodeOptions {
             raft_advertised: None,
             http_advertised: String::new(),
             advertised: BTreeMap::new(),
-            #[allow(deprecated, reason = "the deprecated name must keep working")]
-            dqlite_advertised: None,
             join: Vec::new(),
             bootstrap_expect: None,
             voter: true,

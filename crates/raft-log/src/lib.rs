@@ -36,7 +36,6 @@
 
 mod allocator;
 mod buffer;
-mod deprecated;
 mod error;
 mod frame;
 mod index;
@@ -51,7 +50,6 @@ mod vote;
 mod writer;
 mod zeroing;
 
-pub use deprecated::*;
 pub use error::LogError;
 pub use inspect::{LogSummary, VoteSummary, inspect};
 pub use log::RaftLog;

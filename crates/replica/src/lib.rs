@@ -31,7 +31,6 @@ mod chunk;
 pub mod codec;
 mod copies;
 mod database;
-mod deprecated;
 mod error;
 mod execution_context;
 mod idle_list;
@@ -63,8 +62,6 @@ pub use capture::{
 pub use change_sink::{ChangeSink, EntryEvents, split_mode_metadata};
 pub use checkpoint_stats::Checkpoints;
 pub use database::{DatabaseChunks, DatabaseImage};
-#[allow(deprecated, reason = "the old names stay exported")]
-pub use deprecated::Scenes;
 pub use error::ReplicaError;
 pub use execution_context::ContextGenerator;
 pub use inline_write::{InlineWrites, RequestText};

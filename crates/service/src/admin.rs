@@ -294,29 +294,7 @@ pub trait Admin: Send + Sync {
         node: NodeId,
         protocol: &str,
         wait_max: Duration,
-    ) -> Result<Option<String>, AdminError> {
-        // Supports implementations that override only the deprecated method.
-        #[allow(deprecated, reason = "the deprecated name must keep working")]
-        match protocol {
-            "dqlite" => self.dqlite_address(node, wait_max).await,
-            _ => Ok(None),
-        }
-    }
-
-    /// Returns the address at which `node` serves dqlite clients, or `None` if it does not.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin::advertised_address`].
-    #[deprecated(note = "use `advertised_address` with the protocol \"dqlite\"")]
-    async fn dqlite_address(
-        &self,
-        node: NodeId,
-        wait_max: Duration,
-    ) -> Result<Option<String>, AdminError> {
-        let _ = (node, wait_max);
-        Ok(None)
-    }
+    ) -> Result<Option<String>, AdminError>;
 
     /// Compares the database checksums of all members at the same log entry, making several
     /// attempts within `wait_max`. A member whose checksum differs then checks itself for

@@ -22,7 +22,6 @@ mod backup;
 pub mod catalog;
 mod changes;
 mod database;
-mod deprecated;
 mod extensions;
 mod files;
 mod listener;
@@ -51,8 +50,6 @@ pub use admin::{
 pub use backup::{AutoBackupStatus, BackupStatus};
 pub use changes::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, WebhookStatus};
 pub use database::{Database, Executed, QueryOptions, Response, WriteOptions};
-#[allow(deprecated, reason = "re-exports the deprecated names")]
-pub use deprecated::{Answer, Measured, NoSessionId, Pieces};
 pub use extensions::{ExtensionFile, ExtensionStatus};
 pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};

@@ -71,7 +71,6 @@ mod bucket;
 mod check;
 mod client;
 mod config;
-mod deprecated;
 mod differential;
 mod faults;
 mod hanging;
@@ -91,8 +90,6 @@ mod valves;
 mod workload;
 mod world;
 
-#[allow(deprecated, reason = "keeps the old names available")]
-pub use deprecated::{Compared, OF_CLIENTS, PROVOKED};
 pub use differential::{DifferentialReport, Exchange, differential};
 pub use simulation::{Report, run};
 

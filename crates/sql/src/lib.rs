@@ -51,7 +51,6 @@ mod classify_error;
 mod client_message;
 mod compile;
 mod control;
-mod deprecated;
 mod error;
 mod extensions;
 mod functions;
@@ -78,7 +77,6 @@ mod value;
 mod writer;
 
 pub use budget::Stop;
-pub use deprecated::*;
 pub use error::SqlFailure;
 pub use functions::Functions;
 pub use reader::{Cancel, InterruptHandle, READ_BYTES_MAX, READ_ROWS_MAX, ReadLimits, Reader};

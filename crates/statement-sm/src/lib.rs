@@ -48,7 +48,6 @@ mod apply;
 mod batch;
 mod batch_cache;
 mod compression;
-mod deprecated;
 mod epoch;
 mod error;
 mod machine;

@@ -43,7 +43,6 @@ mod background_sync;
 mod chain;
 mod checkpoint;
 mod current;
-mod deprecated;
 mod entry_end;
 mod error;
 mod generation;
@@ -69,7 +68,6 @@ mod table;
 mod tenants;
 
 pub use checkpoint::{Checkpoint, Progress, Written};
-pub use deprecated::*;
 pub use entry_end::{EntryEnd, Metadata};
 pub use error::StoreError;
 pub use ids::{Checksum, Image, PageCount, PageNumber, PageSize, Position, Version, page_hash};

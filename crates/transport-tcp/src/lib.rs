@@ -53,7 +53,6 @@
 
 mod callers;
 mod capabilities;
-mod deprecated;
 mod encrypted;
 mod frames;
 mod handshake;
@@ -74,7 +73,6 @@ mod validate;
 
 #[doc(hidden)]
 pub use capabilities::Capabilities;
-pub use deprecated::*;
 pub use encrypted::{LinkTls, TlsSockets};
 #[doc(hidden)]
 pub use link_sockets::sockets_over;

@@ -129,7 +129,6 @@ mod writer;
 pub use budget::TransactionBytes;
 pub use built_in::{
     BUILT_IN_EXTENSIONS, BuiltIns, add_built_in_extensions, built_in_argument_count,
-    remove_vector_module,
 };
 pub use connection::{Connection, Kind};
 pub use counters::{COUNTERS_TABLE, ConnectionCounters};

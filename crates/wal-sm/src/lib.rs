@@ -29,7 +29,6 @@
 #![forbid(unsafe_code)]
 
 mod body;
-mod deprecated;
 mod epoch;
 mod epoch_config;
 mod error;
@@ -46,8 +45,6 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
-#[allow(deprecated, reason = "the old names stay exported")]
-pub use deprecated::{Applying, Ended, Head, Old};
 pub use epoch::PageEpoch;
 pub use error::PageModeError;
 pub use machine::PageMachine;

@@ -14,7 +14,7 @@ mod names;
 use crate::tree::{SourceFile, Tree};
 use names::{Names, is_private_dependency};
 
-pub(crate) use names::{is_test, leaves};
+pub(crate) use names::is_test;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};

@@ -155,17 +155,11 @@ impl JwtKeys {
             .access(database, self.clock.wall())
     }
 
-    /// Checks that `token` grants the change feed at this moment.
+    /// Checks that `token` grants the change feed of `database` at this moment.
     ///
     /// # Errors
     ///
     /// Returns the reason why the token doesn't grant the change feed.
-    pub fn verify_changes(&self, token: &str) -> Result<(), JwtRejection> {
-        self.verify_changes_in(token, DEFAULT_DATABASE)
-    }
-
-    /// Like [`verify_changes`](Self::verify_changes), for any database.
-    #[doc(hidden)]
     pub fn verify_changes_in(&self, token: &str, database: &str) -> Result<(), JwtRejection> {
         let claims = self.keys.get().claims(token)?;
         claims.access(database, self.clock.wall())?;

@@ -14,7 +14,6 @@
 
 mod page;
 
-pub use crate::deprecated::Growing;
 pub use page::page;
 
 use crate::BenchError;

@@ -26,8 +26,6 @@ pub(crate) mod process_cluster;
 pub(crate) mod verdict;
 pub(crate) mod workload;
 
-#[allow(deprecated, reason = "keeps the old names available")]
-pub use crate::deprecated::{Line, Place, Work};
 pub use comparison::{Comparison, SubjectResult};
 pub use page::page;
 pub use workload::Workload;

@@ -22,10 +22,3 @@ pub use panics::{exit_at_task_panics, expect_task_panic};
 pub use snapshot::MemorySnapshot;
 pub use state::MemoryState;
 pub use timer::RuntimeTimer;
-
-#[doc(hidden)]
-pub use {network::MemoryNetwork as Switchboard, state::MemoryState as Ends};
-
-/// The former name of [`MemorySnapshot`].
-#[deprecated(note = "renamed to `MemorySnapshot`")]
-pub type Whole = MemorySnapshot;

@@ -9,21 +9,14 @@ use crate::NodeOptions;
 use std::collections::BTreeMap;
 
 /// The protocol whose address is requested with [`PeerRequest::LegacyAddress`].
-pub(crate) const LEGACY_PROTOCOL: &str = "dqlite";
+const LEGACY_PROTOCOL: &str = "dqlite";
 
 /// The addresses that this node advertises, by protocol name.
 pub(crate) struct AdvertisedAddresses(BTreeMap<String, String>);
 
 impl AdvertisedAddresses {
     pub(crate) fn new(options: &NodeOptions) -> Self {
-        let mut addresses = options.advertised.clone();
-        #[allow(deprecated, reason = "the deprecated name must keep working")]
-        if let Some(address) = options.dqlite_advertised.clone() {
-            addresses
-                .entry(LEGACY_PROTOCOL.to_owned())
-                .or_insert(address);
-        }
-        Self(addresses)
+        Self(options.advertised.clone())
     }
 
     pub(crate) fn get(&self, protocol: &str) -> Option<String> {
@@ -52,7 +45,6 @@ pub(crate) fn request(protocol: &str) -> PeerRequest {
 }
 
 #[cfg(test)]
-#[allow(deprecated, reason = "the deprecated name must keep working")]
 mod tests {
     use super::*;
     use crate::peer::{decode, encode};
@@ -66,8 +58,6 @@ mod tests {
         let mut options = NodeOptions::new("unused");
         let response = |options: &_| encode(&AdvertisedAddresses::new(options).respond_legacy());
         assert_eq!(response(&options)[..], [1, 6, 0]);
-        options.dqlite_advertised = Some("a:1".to_owned());
-        assert_eq!(response(&options)[..], *b"\x01\x06\x01\x03a:1");
         options
             .advertised
             .insert("dqlite".to_owned(), "b:2".to_owned());

@@ -14,15 +14,12 @@
 //! later entries build on their pages.
 
 mod applying;
-mod deprecated;
 mod entries;
 mod new_cluster;
 pub(crate) mod peers;
 mod skipped;
 mod stopped;
 
-#[allow(deprecated, reason = "the old names stay exported")]
-pub use deprecated::{named, pass_over, survive};
 pub(crate) use entries::follow;
 pub use entries::{Suspect, crashing_entry, skip_entry};
 pub use new_cluster::{Survivor, force_new_cluster};

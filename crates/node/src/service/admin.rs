@@ -11,7 +11,7 @@ use crate::cluster::{
 };
 use crate::files::find_missing_parts;
 use crate::lazy_worker::LazyWorker;
-use crate::peer::{Peers, advertised};
+use crate::peer::Peers;
 use crate::session::SessionRouter;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, ClusterId, Comparison, LogIndex, NodeId};
@@ -93,15 +93,6 @@ impl Admin for NodeService {
 
     async fn leader(&self, wait_max: Duration) -> Option<NodeStatus> {
         self.members.leader(wait_max).await
-    }
-
-    async fn dqlite_address(
-        &self,
-        node: NodeId,
-        wait_max: Duration,
-    ) -> Result<Option<String>, AdminError> {
-        self.advertised_address(node, advertised::LEGACY_PROTOCOL, wait_max)
-            .await
     }
 
     async fn advertised_address(

@@ -5,14 +5,15 @@ use sqlrep_node::{Mode, Node, NodeOptions};
 use std::time::Duration;
 
 #[tokio::test]
-#[allow(deprecated, reason = "the deprecated names must keep working")]
 async fn members_look_up_the_address_of_any_protocol() {
     let data = tempfile::tempdir().unwrap();
     let mut options = NodeOptions::new(data.path().join("1"));
     options.mode = Some(Mode::Statement);
     options.log_segment_bytes = SEGMENT_BYTES;
     options.advertised.insert("pg".to_owned(), "a:1".to_owned());
-    options.dqlite_advertised = Some("a:2".to_owned());
+    options
+        .advertised
+        .insert("dqlite".to_owned(), "a:2".to_owned());
     let first = Node::start(options).await.unwrap();
     let second = Node::builder(data.path().join("2"))
         .mode(Mode::Statement)
@@ -26,8 +27,6 @@ async fn members_look_up_the_address_of_any_protocol() {
             let address = admin.advertised_address(id, protocol, timeout).await;
             assert_eq!(address.unwrap().as_deref(), expected, "{protocol}");
         }
-        let address = admin.dqlite_address(id, timeout).await;
-        assert_eq!(address.unwrap().as_deref(), Some("a:2"));
     }
     for node in [second, first] {
         Box::pin(node.stop()).await;

@@ -19,8 +19,6 @@ mod vector_functions;
 mod vector_input;
 mod vector_tables;
 
-pub use vector_tables::remove_vector_module;
-
 use rusqlite::{Connection, Error, Result, ffi};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};

@@ -142,27 +142,6 @@ pub(super) fn install(
     Ok(())
 }
 
-/// Removes the module `vec0` from a connection. SQLite's integrity check then skips the `vec0`
-/// tables that aren't open yet, and still checks their shadow tables.
-///
-/// # Errors
-///
-/// Returns SQLite's error if the module can't be removed.
-pub fn remove_vector_module(sqlite: &Connection) -> rusqlite::Result<()> {
-    // SAFETY: the handle is only used below, while `sqlite` is borrowed.
-    let handle = unsafe { sqlite.handle() };
-    // SAFETY: the connection is open. A null module removes the module with this name, and an open
-    // table keeps its own reference to the module.
-    let code = unsafe {
-        let name = c"vec0".as_ptr();
-        ffi::sqlite3_create_module_v2(handle, name, ptr::null(), ptr::null_mut(), None)
-    };
-    match code {
-        ffi::SQLITE_OK => Ok(()),
-        _ => Err(Error::SqliteFailure(ffi::Error::new(code), None)),
-    }
-}
-
 unsafe extern "C" fn x_unregister(data: *mut c_void) {
     // SAFETY: the pointer came from `Box::into_raw`, and SQLite no longer uses it.
     drop(unsafe { Box::from_raw(data.cast::<Registered>()) });
