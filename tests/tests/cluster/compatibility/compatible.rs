@@ -8,13 +8,14 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Each release lists the flags that it added.
-const FLAGS: [&str; 6] = [
+const FLAGS: [&str; 7] = [
     include_str!("../../../released/4d6e96b/flags.txt"),
     include_str!("../../../released/a834171/flags.txt"),
     include_str!("../../../released/a612d3f/flags.txt"),
     include_str!("../../../released/cc58f3e/flags.txt"),
     include_str!("../../../released/8232460/flags.txt"),
     include_str!("../../../released/43452b6/flags.txt"),
+    include_str!("../../../released/7eda2c3/flags.txt"),
 ];
 
 /// Each line is `COMMAND --flag=VALUE`. A flag that takes keywords lists them instead of `VALUE`.
@@ -124,6 +125,15 @@ fn routes_of_43452b6_are_compatible() {
     replay(
         include_str!("../../../released/43452b6/answers.json"),
         4,
+        &[],
+    );
+}
+
+#[test]
+fn routes_of_7eda2c3_are_compatible() {
+    replay(
+        include_str!("../../../released/7eda2c3/answers.json"),
+        2,
         &[],
     );
 }

@@ -13,13 +13,19 @@ use std::path::Path;
 use tar::Archive;
 use tempfile::TempDir;
 
-/// Unpacks an archive of `tests/released`. Returns its directory and the recorded results.
-pub(crate) fn unpack(name: &str) -> (TempDir, Value) {
+/// Extracts an archive of `tests/released`.
+pub(crate) fn extract(name: &str) -> TempDir {
     let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
     let archive = File::open(archives.join(format!("{name}.tar.xz"))).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let mut archive = Archive::new(XzDecoder::new(archive));
     archive.unpack(directory.path()).unwrap();
+    directory
+}
+
+/// Extracts the archive of a cluster. Returns its directory and the recorded results.
+pub(crate) fn unpack(name: &str) -> (TempDir, Value) {
+    let directory = extract(name);
     let look = read(directory.path().join("look.json")).unwrap();
     (directory, serde_json::from_slice(&look).unwrap())
 }
@@ -148,6 +154,10 @@ fn data_directories_of_43452b6_keep_their_backup_and_their_feed() {
     assert_backup_and_feed_are_kept("43452b6");
 }
 
+fn data_directories_of_7eda2c3_keep_their_backup_and_their_feed() {
+    assert_backup_and_feed_are_kept("7eda2c3");
+}
+
 fn assert_backup_and_feed_are_kept(release: &str) {
     let stored = Stored::unpack(release);
     let cluster = stored.start_with_backup();
@@ -169,4 +179,5 @@ test_in_both_modes!(
     data_directories_of_cc58f3e_keep_their_backup_and_their_feed,
     data_directories_of_8232460_keep_their_backup_and_their_feed,
     data_directories_of_43452b6_keep_their_backup_and_their_feed,
+    data_directories_of_7eda2c3_keep_their_backup_and_their_feed,
 );

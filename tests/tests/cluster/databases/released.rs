@@ -61,6 +61,14 @@ fn databases_and_users_of_43452b6_open_and_their_encrypted_backup_continues() {
     assert_databases_are_kept("43452b6", "2027-01-04T04:21:59Z");
 }
 
+fn databases_and_users_of_7eda2c3_open_and_their_encrypted_backup_continues() {
+    let time = match mode() {
+        "page" => "2027-01-05T18:36:34Z",
+        _ => "2027-01-05T18:36:18Z",
+    };
+    assert_databases_are_kept("7eda2c3", time);
+}
+
 /// The backup has the database `deleted` as of `time`.
 fn assert_databases_are_kept(release: &str, time: &str) {
     let (directory, recorded) = unpack(&format!("{release}-{}-databases", mode()));
@@ -119,4 +127,5 @@ test_in_both_modes!(
     databases_of_cc58f3e_open_and_their_encrypted_backup_continues,
     databases_and_users_of_8232460_open_and_their_encrypted_backup_continues,
     databases_and_users_of_43452b6_open_and_their_encrypted_backup_continues,
+    databases_and_users_of_7eda2c3_open_and_their_encrypted_backup_continues,
 );
