@@ -2,6 +2,7 @@
 
 mod applications;
 mod machines;
+mod released;
 mod restores;
 mod secrets;
 mod users;
