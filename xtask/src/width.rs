@@ -7,19 +7,8 @@ use crate::tree::{SourceFile, Tree};
 
 const COLUMNS_MAX: usize = 100;
 
-/// The programs of earlier releases are kept exactly as they were published.
-const RELEASED: &str = "tests/released/";
-
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
-    let files = tree.files.iter().filter(|file| !is_released(&file.path));
-    files.flat_map(check_file).collect()
-}
-
-/// Returns whether `path` is in a directory of [`RELEASED`] that is named after a commit.
-pub(crate) fn is_released(path: &str) -> bool {
-    let release = path.strip_prefix(RELEASED);
-    let release = release.and_then(|rest| rest.split_once('/'));
-    release.is_some_and(|(name, _)| name.chars().all(|c| c.is_ascii_hexdigit()))
+    tree.files.iter().flat_map(check_file).collect()
 }
 
 fn check_file(file: &SourceFile) -> Vec<String> {
@@ -126,12 +115,5 @@ mod tests {
         for text in ["see https://~", "[a](b) and [c](~)", "[a] @", "~~"] {
             assert_eq!(problems("a.md", text).len(), 1, "{text}");
         }
-    }
-
-    #[test]
-    fn programs_of_earlier_releases_are_exempt() {
-        assert!(is_released("tests/released/4d6e96b/examples/a.rs"));
-        assert!(!is_released("tests/released/tests/examples.rs"));
-        assert!(!is_released("tests/released/Cargo.toml"));
     }
 }

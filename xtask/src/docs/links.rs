@@ -2,7 +2,6 @@
 //! files name.
 
 use crate::tree::Tree;
-use crate::width::is_released;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +76,6 @@ pub(super) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for file in tree.files.iter().chain(&tree.deployment_files()) {
         let links = match &file.path {
-            path if is_released(path) => continue,
             path if path.ends_with(".md") => targets(path, &file.text),
             _ => named_pages(&file.text),
         };

@@ -8,6 +8,7 @@ mod files;
 mod keys;
 mod lifecycle;
 mod mount;
+mod threads;
 mod transactions;
 
 use sqlrep::{Builder, Database, Error, Mode, Node};
