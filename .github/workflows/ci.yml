@@ -83,6 +83,7 @@ jobs:
           - cross-arm
           - cross-check
           - upgrade
+          - released-programs
           - planted
           - valgrind sim differential
           - install embedding install-git
@@ -97,7 +98,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # `upgrade` builds the earlier releases.
+          fetch-depth: 0 # Two suites take the last release from the history.
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:

@@ -13,7 +13,9 @@
 //! dependencies.
 
 mod applications;
+mod projects;
 pub(crate) mod readmes;
+pub(crate) mod released;
 
 use crate::cargo::{cargo, throwaway_build_options, workspace_metadata};
 use crate::cluster::Cluster;

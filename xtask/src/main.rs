@@ -101,7 +101,8 @@ Tests:
                           run, emulate or type-check the targets of docs/install.md; the options
                           replace the builds for the target and for an emulated node's peers
   musl-headers            compile sqlite-vec with musl's headers
-  upgrade [BINARY...]     test rolling upgrades from earlier releases, oldest first
+  upgrade [BINARY]        test rolling upgrades from the last release, which BINARY is if given
+  upgrade --programs      test that the examples and README programs of that release still work
   planted [WORD]          verify that the tests catch planted bugs
   valgrind                check cached statements for memory errors
   sim --minutes N         run simulations of new seeds, and check that a sample replays
@@ -160,7 +161,9 @@ fn run(words: &[&str]) -> ExitCode {
         ["embedding"] => install::readmes::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
         ["install", "--git"] => install::run_git(&Tree::read()),
-        ["upgrade", ref programs @ ..] => upgrade::run(&Tree::read(), programs),
+        ["upgrade"] => upgrade::run(&Tree::read(), None),
+        ["upgrade", "--programs"] => upgrade::run_programs(&Tree::read()),
+        ["upgrade", program] => upgrade::run(&Tree::read(), Some(program)),
         ["docs"] => docs::run(&Tree::read()),
         ["rules"] => rules::print(&Tree::read()),
         ["licences"] => licences::write(&Tree::read()),

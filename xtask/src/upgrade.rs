@@ -1,86 +1,70 @@
-//! `cargo xtask upgrade`: tests rolling upgrades from earlier releases to the current build, and
-//! runs the slow example programs that were written for those releases.
+//! `cargo xtask upgrade`: tests what a user of the last release meets in the current build.
 //!
-//! The caller may pass the binaries of the earlier releases. Otherwise they are built from the
-//! repository's history and cached in the target directory.
+//! The sources of that release come from the repository's history. They are kept in the target
+//! directory, together with the binary that is built from them.
 
 use crate::cargo::cargo;
+use crate::install::released;
 use crate::task::{TaskResult, exit_code, run_command, target_dir};
 use crate::tree::Tree;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// The commits of the earlier releases.
-const RELEASES: [&str; 6] = [
-    "4d6e96b", "a834171", "a612d3f", "cc58f3e", "8232460", "43452b6",
-];
+/// The commit of the last release.
+const RELEASE: &str = "7eda2c3";
 
-/// Runs the tests. `programs` holds the binaries of the first releases in [`RELEASES`], in the same
-/// order; the remaining releases are built.
-pub(crate) fn run(tree: &Tree, programs: &[&str]) -> ExitCode {
-    exit_code("upgrade", test_upgrades(&tree.root, programs))
+/// Tests clusters of both releases. `program` is the binary of the last one, which is otherwise
+/// built.
+pub(crate) fn run(tree: &Tree, program: Option<&str>) -> ExitCode {
+    exit_code("upgrade", test_upgrades(&tree.root, program))
 }
 
-fn test_upgrades(root: &Path, programs: &[&str]) -> TaskResult<()> {
+/// Tests the last release's examples and README programs with the current crates.
+pub(crate) fn run_programs(tree: &Tree) -> ExitCode {
+    let test = || released::test(tree, &Tree::read_at(&extract_release(&tree.root)?));
+    exit_code("upgrade --programs", test())
+}
+
+fn test_upgrades(root: &Path, program: Option<&str>) -> TaskResult<()> {
+    let program = match program {
+        Some(path) => fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?,
+        None => build_release(root)?,
+    };
     // Selecting a package would change features and rebuild dependencies, so select only binaries.
     let mut tests = cargo(root);
     tests
         .args(["test", "--locked", "--test", "cluster"])
-        .args(["--", "upgrade::", "--ignored"]);
-    for (at, release) in RELEASES.into_iter().enumerate() {
-        let program = match programs.get(at) {
-            // With the wrong binary, the tests fail or hang without naming the cause.
-            Some(path) if names_other_release(path, release) => {
-                let order = RELEASES.join(", ");
-                return Err(format!(
-                    "{path}: expected the binaries in the order {order}"
-                ));
-            }
-            Some(path) => fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?,
-            None => build_release(root, release)?,
-        };
-        let name = format!("SQLREP_TEST_RELEASED_{}", release.to_uppercase());
-        tests.env(name, program);
-    }
-    run_command("the upgrade tests", &mut tests)?;
-    // Cargo builds no example for a test that is selected by name.
-    let mut build = cargo(root);
-    build.args(["build", "--locked", "--example", "released"]);
-    run_command("building the examples of earlier releases", &mut build)?;
-    let mut programs = cargo(root);
-    programs
-        .args(["test", "--locked", "--test", "examples"])
-        .args(["--", "--ignored"]);
-    run_command("the slow examples of earlier releases", &mut programs)
+        .args(["--", "upgrade::", "--ignored"])
+        .env("SQLREP_TEST_RELEASED", program);
+    run_command("the upgrade tests", &mut tests)
 }
 
-fn names_other_release(path: &str, release: &str) -> bool {
-    !path.contains(release) && RELEASES.iter().any(|other| path.contains(other))
-}
-
-/// Builds the binary of `release`, unless it exists already.
-fn build_release(root: &Path, release: &str) -> TaskResult<PathBuf> {
-    let directory = target_dir(root)?.join("released").join(release);
-    let program = directory.join("target/debug/sqlrep");
-    if program.exists() {
-        return Ok(program);
-    }
+/// Returns a directory with the sources of the last release.
+fn extract_release(root: &Path) -> TaskResult<PathBuf> {
+    let directory = target_dir(root)?.join("released").join(RELEASE);
     fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     let archive = directory.join("source.tar");
     let mut git = Command::new("git");
     git.current_dir(root)
         .args(["archive", "--output"])
         .arg(&archive)
-        .arg(release);
+        .arg(RELEASE);
     run_command("git archive", &mut git)?;
     let mut tar = Command::new("tar");
     tar.arg("-xf").arg(&archive).arg("-C").arg(&directory);
     run_command("tar", &mut tar)?;
+    Ok(directory)
+}
+
+/// Builds the binary of the last release. The extracted files have the time of their commit, so
+/// cargo builds it only once.
+fn build_release(root: &Path) -> TaskResult<PathBuf> {
+    let directory = extract_release(root)?;
     let mut cargo = cargo(&directory);
     cargo
         .args(["build", "--locked", "--bin", "sqlrep"])
         .env("CARGO_TARGET_DIR", directory.join("target"));
     run_command("cargo build", &mut cargo)?;
-    Ok(program)
+    Ok(directory.join("target/debug/sqlrep"))
 }

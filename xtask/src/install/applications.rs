@@ -52,7 +52,7 @@ pub(super) fn test(
 }
 
 /// Copies a package into `directory`, as a member that depends on the packaged crates.
-fn copy_project(tree: &Tree, project: &str, directory: &Path) -> TaskResult<()> {
+pub(super) fn copy_project(tree: &Tree, project: &str, directory: &Path) -> TaskResult<()> {
     let (from, name) = (tree.root.join(project), project.rsplit('/').next());
     let to = directory.join(name.unwrap_or(project));
     create_directory(&to)?;

@@ -371,6 +371,10 @@ const SUITES: &[Suite] = &[
             "xtask/src/upgrade",
         ],
     ]),
+    Suite::new("released-programs", "cargo xtask upgrade --programs").watches(&[
+        MANIFESTS,
+        &["crates/", "xtask/src/install", "xtask/src/upgrade"],
+    ]),
     Suite::new("planted", "cargo xtask planted").watches(&[&[
         "crates/core/",
         "crates/node/",

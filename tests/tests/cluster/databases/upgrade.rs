@@ -3,23 +3,11 @@
 use super::backups::{insert_durably, restored_sum};
 use super::{create, succeed, sum};
 use crate::compatibility::released::unpack;
-use crate::compatibility::upgrade::{FIFTH, FOURTH, SIXTH, make_leader, spawn, spawn_released};
+use crate::compatibility::upgrade::{make_leader, spawn, spawn_released};
 use crate::harness::cluster::Cluster;
 use crate::harness::mode::test_in_both_modes;
 
-fn databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e() {
-    databases_and_their_backup_continue_during_an_upgrade(FOURTH);
-}
-
-fn databases_and_their_backup_continue_during_an_upgrade_from_8232460() {
-    databases_and_their_backup_continue_during_an_upgrade(FIFTH);
-}
-
-fn databases_and_their_backup_continue_during_an_upgrade_from_43452b6() {
-    databases_and_their_backup_continue_during_an_upgrade(SIXTH);
-}
-
-fn databases_and_their_backup_continue_during_an_upgrade(release: &str) {
+fn databases_and_their_backup_continue_during_an_upgrade() {
     let (directory, _) = unpack("cc58f3e-page-databases");
     let key = format!(
         "--backup-key={}",
@@ -29,7 +17,7 @@ fn databases_and_their_backup_continue_during_an_upgrade(release: &str) {
     let destination = format!("--backup={}", backup.display());
     let flags = ["--databases", &destination, &key, "--backup-interval=20ms"];
     let mut cluster = Cluster::with_flags(3, &flags);
-    spawn_released(release, &mut cluster, 0..3);
+    spawn_released(&mut cluster, 0..3);
     create(&cluster.nodes[0], "deleted", 100);
     succeed(&cluster.nodes[0], &["db", "delete", "deleted"]);
     // The values in the database named N add up to N.
@@ -39,7 +27,7 @@ fn databases_and_their_backup_continue_during_an_upgrade(release: &str) {
         cluster.nodes[at].stop();
         match is_new {
             true => spawn(&mut cluster, at),
-            false => spawn_released(release, &mut cluster, at..at + 1),
+            false => spawn_released(&mut cluster, at..at + 1),
         }
         for (leader, follower) in [(0, 2), (2, 0)] {
             make_leader(&mut cluster, leader);
@@ -63,10 +51,6 @@ fn databases_and_their_backup_continue_during_an_upgrade(release: &str) {
 }
 
 test_in_both_modes!(
-    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-    databases_and_their_backup_continue_during_an_upgrade_from_cc58f3e,
-    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-    databases_and_their_backup_continue_during_an_upgrade_from_8232460,
-    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-    databases_and_their_backup_continue_during_an_upgrade_from_43452b6,
+    #[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+    databases_and_their_backup_continue_during_an_upgrade,
 );

@@ -1,11 +1,10 @@
 //! Applications keep their connections while the nodes are upgraded, whichever release their
-//! library comes from. The nodes ask for read leases and chained commits if their release has them.
+//! library comes from. The nodes ask for read leases and chained commits.
 
 use super::application::{Application, Library};
 use super::chains::{Bank, CHAINED, CHAINED_COMMITS, wait_for_commits};
 use super::directory::{READ, directory, wait_for_files};
-use super::mounted::metric;
-use crate::compatibility::upgrade::{FIFTH, FOURTH, SIXTH, THIRD, make_leader, released_program};
+use crate::compatibility::upgrade::{make_leader, released_program};
 use crate::harness::cluster::Cluster;
 use crate::harness::command::{binary, run};
 use crate::harness::waiting::until;
@@ -14,10 +13,10 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
 
-fn released_library(release: &str) -> Library {
+fn released_library() -> Library {
     let library = Library::new();
     std::fs::remove_file(library.path()).unwrap();
-    let mut command = Command::new(released_program(release));
+    let mut command = Command::new(released_program());
     command.arg("library").arg(library.path());
     let written = run(command, "");
     assert_eq!(written.code, Some(0), "{}", written.err);
@@ -28,12 +27,7 @@ fn released_library(release: &str) -> Library {
 /// databases, the node also mounts a directory.
 fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBuf {
     let mut flags = cluster.bootstrap_flags();
-    if program.as_ref() != released_program(THIRD) {
-        flags.push("--mount-reads=lease".to_owned());
-    }
-    if program.as_ref() == binary() {
-        flags.push(CHAINED.to_owned());
-    }
+    flags.extend(["--mount-reads=lease", CHAINED].map(str::to_owned));
     if flags.iter().any(|flag| flag == "--databases") {
         let directory = directory(cluster, at);
         std::fs::create_dir_all(&directory).unwrap();
@@ -48,31 +42,9 @@ fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBu
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn libraries_of_both_releases_write_during_an_upgrade_from_a612d3f() {
-    libraries_of_both_releases_write_during_an_upgrade(THIRD);
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn libraries_of_both_releases_write_during_an_upgrade_from_cc58f3e() {
-    libraries_of_both_releases_write_during_an_upgrade(FOURTH);
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn libraries_of_both_releases_write_during_an_upgrade_from_8232460() {
-    libraries_of_both_releases_write_during_an_upgrade(FIFTH);
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn libraries_of_both_releases_write_during_an_upgrade_from_43452b6() {
-    libraries_of_both_releases_write_during_an_upgrade(SIXTH);
-}
-
-fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
-    let (old, new) = (released_program(release), binary().into());
+#[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+fn libraries_of_both_releases_write_during_an_upgrade() {
+    let (old, new) = (released_program(), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
     cluster.wait_until_ready();
@@ -80,7 +52,7 @@ fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
         markers.iter().all(|marker| marker.exists()).then_some(())
     });
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
-    let applications = [released_library(release), Library::new()].map(Application::python_with);
+    let applications = [released_library(), Library::new()].map(Application::python_with);
     let connect = || -> Vec<_> {
         let each = applications.iter();
         each.flat_map(|application| markers.iter().map(|marker| application.open(marker)))
@@ -94,7 +66,7 @@ fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
         for leader in [0, 2] {
             make_leader(&mut cluster, leader);
             if (at, leader) == (1, 2) {
-                // Only the new library asks for disk space, and only a new node reports it.
+                // A large commit asks its node for disk space.
                 for connection in [&kept[1], &kept[4], &kept[5]] {
                     connection.run("CREATE TABLE large AS SELECT zeroblob(9e6); DROP TABLE large");
                 }
@@ -115,32 +87,16 @@ fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_cc58f3e() {
-    a_mounted_directory_serves_both_libraries_during_an_upgrade(FOURTH);
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_8232460() {
-    a_mounted_directory_serves_both_libraries_during_an_upgrade(FIFTH);
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_43452b6() {
-    a_mounted_directory_serves_both_libraries_during_an_upgrade(SIXTH);
-}
-
-fn a_mounted_directory_serves_both_libraries_during_an_upgrade(release: &str) {
-    let (old, new) = (released_program(release), binary().into());
+#[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+fn a_mounted_directory_serves_both_libraries_during_an_upgrade() {
+    let (old, new) = (released_program(), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page", "--databases"]);
     let directories = [0, 1, 2].map(|at| {
         spawn(&mut cluster, at, &old);
         directory(&cluster, at)
     });
     cluster.wait_until_ready();
-    let libraries = || [released_library(release), Library::new()];
+    let libraries = || [released_library(), Library::new()];
     let (applications, libraries) = (libraries().map(Application::python_with), libraries());
     let kept = applications[0].open(directories[0].join("kept.db"));
     kept.run("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 0 v");
@@ -183,20 +139,8 @@ fn a_mounted_directory_serves_both_libraries_during_an_upgrade(release: &str) {
 
 #[test]
 #[cfg(target_os = "linux")]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn supervisors_of_both_releases_take_over_during_an_upgrade_from_8232460() {
-    supervisors_of_both_releases_take_over_during_an_upgrade(FIFTH);
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn supervisors_of_both_releases_take_over_during_an_upgrade_from_43452b6() {
-    supervisors_of_both_releases_take_over_during_an_upgrade(SIXTH);
-}
-
-#[cfg(target_os = "linux")]
-fn supervisors_of_both_releases_take_over_during_an_upgrade(release: &str) {
+#[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+fn supervisors_of_both_releases_take_over_during_an_upgrade() {
     use super::singletons::Supervisor;
     const PROGRAM: &str = "import signal, sqlite3, sys
 db = sqlite3.connect(sys.argv[1], timeout=60)
@@ -204,7 +148,7 @@ db.executescript('INSERT INTO t VALUES (1)')
 print('rows', *db.execute('SELECT count(*) FROM t').fetchone(), flush=True)
 signal.pause()";
 
-    let (old, new) = (released_program(release), binary().into());
+    let (old, new) = (released_program(), binary().into());
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
     cluster.wait_until_ready();
@@ -226,11 +170,7 @@ signal.pause()";
             let next = Supervisor::spawn(command, marker.with_extension(format!("{rows}.log")));
             if let Some(_predecessor) = active.take() {
                 next.wait_for("standing by");
-                // A leader of release 0.1.5 reports no standbys.
-                let expected = match leader <= upgraded || release != FIFTH {
-                    true => format!("standby    web on node {}\n", at + 1),
-                    false => "singleton  web runs".to_owned(),
-                };
+                let expected = format!("standby    web on node {}\n", at + 1);
                 let words = ["status", "--addr", &cluster.nodes[0].http];
                 until(&expected, || {
                     crate::harness::command::sqlrep(&words, "")
@@ -246,108 +186,23 @@ signal.pause()";
 }
 
 #[test]
-#[cfg(target_os = "linux")]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn a_singleton_pauses_other_writers_only_with_nodes_of_8232460() {
+#[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+fn commits_of_both_libraries_are_chained_under_a_leader_of_either_release() {
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
-    let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, released_program(FIFTH)));
-    cluster.wait_until_ready();
-    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
-    for (at, expected) in ["error", "error", "ok"].into_iter().enumerate() {
-        cluster.nodes[at].stop();
-        spawn(&mut cluster, at, binary());
-        cluster.wait_until_ready();
-        make_leader(&mut cluster, 0);
-        let mut baton = json!(null);
-        let mut execute = |sql: &str| {
-            let requests = [json!({"type": "execute", "stmt": {"sql": sql}})];
-            let body = json!({"baton": baton, "requests": requests});
-            let (_, response) = cluster.nodes[0].post("/v3/pipeline", &body).unwrap();
-            baton = response["baton"].clone();
-            response["results"][0]["type"].clone()
-        };
-        assert_eq!(execute("BEGIN IMMEDIATE"), "ok");
-        assert_eq!(execute("INSERT INTO t VALUES (1)"), "ok");
-        let mut command = super::singletons::singleton(&markers[0]);
-        command.arg("true");
-        assert_eq!(run(command, "").code, Some(0));
-        assert_eq!(execute("COMMIT"), expected, "after node {at}");
-    }
-    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[1]]));
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn a_singleton_rejects_the_nodes_and_the_library_of_cc58f3e() {
-    let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
-    let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, released_program(FOURTH)));
-    let attempt = |words: &[&OsStr]| {
-        let mut command = super::singletons::singleton(&markers[0]);
-        command.arg("env").args(words);
-        run(command, "")
-    };
-    for at in 0..3 {
-        cluster.wait_until_ready();
-        make_leader(&mut cluster, 1);
-        let ran = attempt(&[]);
-        assert!(
-            ran.code == Some(1) && ran.err.contains("upgrade it first"),
-            "{ran:?}"
-        );
-        assert!(cluster.nodes[at].stop().success());
-        spawn(&mut cluster, at, binary());
-    }
-    cluster.wait_until_ready();
-    assert_eq!(attempt(&[]).code, Some(0));
-
-    let library = released_library(FOURTH);
-    let preload = format!("LD_PRELOAD={}", library.path().display());
-    let script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).execute('CREATE TABLE t (x)')";
-    let ran = attempt(
-        &[
-            &preload,
-            "python3",
-            "-c",
-            script,
-            markers[0].to_str().unwrap(),
-        ]
-        .map(OsStr::new),
-    );
-    assert!(
-        ran.code == Some(1) && ran.err.contains("before release 0.1.5"),
-        "{ran:?}"
-    );
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn commits_are_chained_only_without_nodes_of_cc58f3e_and_include_its_library() {
-    let (old, new) = (released_program(FOURTH), binary());
-    let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
-    // A cluster that this release forms has settings that the old node lacks.
-    let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
+    let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, released_program()));
     cluster.wait_until_ready();
     for at in [0, 1] {
         cluster.nodes[at].stop();
-        spawn(&mut cluster, at, new);
+        spawn(&mut cluster, at, binary());
         cluster.wait_until_ready();
     }
-    let (mut bank, libraries) = (
-        Bank::create(&cluster),
-        [released_library(FOURTH), Library::new()],
-    );
+    let mut bank = Bank::create(&cluster);
+    let libraries = [released_library(), Library::new()];
     until("the marker exists", || markers[0].exists().then_some(()));
-    make_leader(&mut cluster, 2);
     libraries.iter().for_each(|it| bank.start(it, &markers[0]));
     for leader in [1, 2, 0] {
         make_leader(&mut cluster, leader);
-        wait_for_commits(&cluster, &[0], "mount_commits_total");
+        wait_for_commits(&cluster, &[0], CHAINED_COMMITS);
     }
-    assert_eq!(metric(&cluster.nodes[0], CHAINED_COMMITS), 0);
-    make_leader(&mut cluster, 1);
-    cluster.nodes[2].stop();
-    spawn(&mut cluster, 2, new);
-    wait_for_commits(&cluster, &[0], CHAINED_COMMITS);
     assert_eq!(bank.audit(&cluster), [""; 0]);
 }

@@ -1,12 +1,11 @@
-//! The files that an earlier `sqlrep init` wrote serve this release's nodes, clients and `init`.
+//! The files that the last release's `sqlrep init` wrote serve a cluster of both releases.
 
-use super::{FIFTH, FOURTH, SIXTH, released_program};
+use super::released_program;
 use crate::backups::continuous::restore;
 use crate::harness::cluster::Cluster;
 use crate::harness::command::{Run, TEST_ENVIRONMENT, binary, run};
 use crate::harness::process::NodeProcess;
 use crate::harness::waiting::until;
-use crate::operation::lifecycle::{Machine, fails, succeeds};
 use rusqlite::Connection;
 use sqlrep_launcher::clean_command;
 use std::ffi::OsStr;
@@ -44,25 +43,9 @@ fn start(program: &OsStr, node: &mut NodeProcess, voters: usize) {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn the_files_of_cc58f3e_serve_an_upgrade_a_new_machine_and_a_restore() {
-    the_files_serve_an_upgrade_a_new_machine_and_a_restore(FOURTH);
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn the_files_of_8232460_serve_an_upgrade_a_new_machine_and_a_restore() {
-    the_files_serve_an_upgrade_a_new_machine_and_a_restore(FIFTH);
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn the_files_of_43452b6_serve_an_upgrade_a_new_machine_and_a_restore() {
-    the_files_serve_an_upgrade_a_new_machine_and_a_restore(SIXTH);
-}
-
-fn the_files_serve_an_upgrade_a_new_machine_and_a_restore(release: &str) {
-    let (old, new) = (&*released_program(release), OsStr::new(binary()));
+#[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+fn the_files_serve_an_upgrade_a_new_machine_and_a_restore() {
+    let (old, new) = (&*released_program(), OsStr::new(binary()));
     let (mut cluster, backup) = (Cluster::new(3), tempfile::tempdir().unwrap());
     let nodes = &mut cluster.nodes;
     init(
@@ -101,34 +84,4 @@ fn the_files_serve_an_upgrade_a_new_machine_and_a_restore(release: &str) {
         .unwrap()
         .query_row("SELECT count(*) FROM t", [], |row| row.get(0));
     assert_eq!(count, Ok(rows));
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-fn users_need_upgraded_members_and_cc58f3e_still_restores_the_data() {
-    let (mut first, mut second) = (Machine::first(&["--databases"]), Machine::new());
-    // The old release can't join while a setting that it lacks is on.
-    let off = ["driver_drop_keeps_rows=false", "key_expiry_by_age=false"];
-    succeeds(first.run(&["settings", off[0], off[1]]));
-    second.program = released_program(FOURTH);
-    second.join(&first);
-    fails(&first.run(&["users", "add", "app"]), "upgrade it first");
-    second.node.stop();
-    second.program = binary().into();
-    second.start(&[]);
-    succeeds(second.run(&["users", "add", "app"]));
-    second.node.stop();
-    second.program = released_program(FOURTH);
-    fails(&run(second.node_command(&[]), ""), "sqlrep identity 3");
-    std::fs::remove_dir_all(second.path("data")).unwrap();
-    fails(&run(second.node_command(&[]), ""), "replicated users");
-    assert!(first.node.stop().success());
-    let own = format!("--join={}", second.node.raft);
-    second.start(&[
-        &own,
-        "--bootstrap-expect=1",
-        "--restore-from",
-        &first.bucket(),
-    ]);
-    assert!(second.sql("SELECT x FROM t").contains("kept"));
 }
