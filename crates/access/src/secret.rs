@@ -123,7 +123,7 @@ fn key(secret: &str) -> Result<Vec<u8>, argon2::Error> {
 mod tests {
     use super::*;
 
-    /// Checks the key derivation that `docs/internals/formats.md` specifies.
+    /// Checks that the key derivation is stable.
     #[test]
     fn key_derivation_is_stable() {
         let key = key("0123456789abcdef").unwrap();

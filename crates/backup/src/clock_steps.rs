@@ -3,6 +3,9 @@
 //! After such a step, either the earlier times were ahead or the later times are behind, and the
 //! writer can't tell which. It therefore keeps both, and a restore rejects a time that selects a
 //! state on each side. The steps are kept in a note, because compaction discards most file times.
+//!
+//! The note is a JSON array with the three fields of each [`ClockStep`], such as `[[26,90000,5]]`.
+//! It is written before the file that follows the step.
 
 use crate::error::BackupError;
 use crate::store::Store;
@@ -100,7 +103,7 @@ fn decode(note: &[u8]) -> Option<Vec<ClockStep>> {
 mod tests {
     use super::*;
 
-    /// Checks the format documented in `docs/internals/formats.md`.
+    /// Checks that the format is stable.
     #[test]
     fn note_has_fixed_bytes() {
         let steps = vec![ClockStep {

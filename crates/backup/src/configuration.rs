@@ -3,6 +3,9 @@
 //! `DESTINATION/configuration/CLUSTER/` has snapshots of a small SQLite file, whose TXID is a log
 //! index. The newest one counts, so a late upload of a former leader has no effect. Each cluster
 //! has its own path, so the configuration changes hands together with the default database.
+//!
+//! The file has the tables `settings (name, value)`, as `sqlrep settings` prints them, and
+//! `users (name, record)`, as in the catalog.
 
 use crate::databases::Pages;
 use crate::databases::manifest_file::{PAGE_BYTES, download};

@@ -3,6 +3,9 @@
 //! A cluster's files skip or span transaction numbers, so the next one after such a loss would hide
 //! it, and a restore to a lost point would return an earlier state. This module is internal to
 //! sqlrep.
+//!
+//! The note is a JSON array with the first and the last known transaction of each loss, such as
+//! `[23,25]`. It is written before the loss is repaired.
 
 use crate::error::BackupError;
 use crate::store::listing::{list_files, newest};

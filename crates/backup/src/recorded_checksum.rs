@@ -3,6 +3,17 @@
 //! Each file also has a checksum of its own, but only this one shows that the files belong
 //! together. A merged file keeps it under another mark than an upload, because writers of all
 //! releases conclude from an upload's mark that they may continue after that file.
+//!
+//! The 20 reserved bytes of a header are big-endian. A cluster's upload has a [`Stamp`] there.
+//!
+//! ```text
+//! sqd1, checksum (8 bytes), writer's id or 0 (8)  level 0 or first snapshot of sqlrep replicate
+//! sqdm, checksum (8 bytes), zeros (8)             merged file of sqlrep replicate
+//! sqrm, checksum (8 bytes), zeros (8)             merged file of a cluster
+//! ```
+//!
+//! The checksum of a standalone database is the XOR of [`hash_standalone_page`] over all pages
+//! except the lock page.
 
 use crate::manifest_schema::is_manifest;
 use crate::stamp::Stamp;
@@ -70,7 +81,7 @@ mod tests {
     use super::*;
     use sqlrep_ltx::{PageSize, Txid};
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`.
+    /// Checks that the byte layout is stable.
     #[test]
     fn a_merged_file_keeps_only_the_checksum() {
         let mut header = Header::new(PageSize::new(512).unwrap(), 1, Txid(1), Txid(1), 0);

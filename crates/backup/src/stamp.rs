@@ -1,5 +1,11 @@
 //! The stamp that a cluster writes into its backup files to record their Raft log position. Other
 //! tools ignore the stamp, and drop it when they compact files.
+//!
+//! The header's node id is the cluster's id. Its reserved bytes are big-endian:
+//!
+//! ```text
+//! sqr1 (4 bytes), log index (8), checksum of the database after that entry (8)
+//! ```
 
 use crate::error::BackupError;
 use crate::headers::header;
@@ -90,7 +96,7 @@ mod tests {
     use super::*;
     use sqlrep_ltx::PageSize;
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`.
+    /// Checks that the byte layout is stable.
     #[test]
     fn stamp_round_trips_through_a_header() {
         let stamp = Stamp {

@@ -1,7 +1,35 @@
-//! The binary encoding of transactions and items, which `docs/internals/formats.md` specifies.
+//! The binary encoding of transactions and items. It is the same in log entries, in the change log
+//! and between nodes.
 //!
 //! Every length is checked against the remaining input before anything is allocated, so decoding
 //! takes memory in proportion to its input.
+//!
+//! ```text
+//! number        LEB128
+//! signed        zigzag-encoded, then written as a number
+//! bytes, text   the length as a number, then the bytes; text is UTF-8
+//! list of T     the count as a number, then the elements
+//! optional T    0, or 1 and T
+//!
+//! events        format byte 1, list of item; an item's offset is its event's sequence number
+//! item          0 and a transaction as bytes | 1, the database was replaced
+//!               | 2 and the reason for a gap as a number (see GAP_REASONS)
+//! transaction   format byte 1, list of schema change, list of table
+//! schema change optional object before, optional object after, list of column
+//! object        four texts: type, name, tbl_name and sql, as in sqlite_schema
+//! column        name, then 0 and its previous name | 1 and its value in existing rows
+//! table         name, list of column names, list of the primary key's offsets, list of row
+//! row           optional signed rowid, optional list of value before, the same after
+//! value         0, NULL | 1 and a signed | 2 and 8 bytes of IEEE 754 | 3 and bytes of TEXT
+//!               | 4 and bytes of a BLOB | 5 and a partial blob
+//! partial blob  the whole length as a number, list of ascending ranges (offset, bytes)
+//! ```
+//!
+//! A schema change has at least one object, and columns only if a table was altered. A row has at
+//! least one list, with one value for each column.
+//!
+//! Partial blobs occur only in the vector storage of a `vec0` table. The omitted bytes are
+//! unchanged if the row has both lists, and zero otherwise.
 
 use crate::encoded::EventKind;
 use crate::{

@@ -3,6 +3,10 @@
 //!
 //! They stay when the daemon ends, so that a program gets an error and never a new local database:
 //! the link then points into a directory that doesn't exist.
+//!
+//! The file `owner` in the daemon's directory has up to three lines: the ID of the cluster that the
+//! link stands for; the modification time of the marker's guard, which shows whether the marker's
+//! directory is still the same; and the identity of a named database.
 
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};

@@ -3,6 +3,9 @@
 //! Batons aren't signed. The only secret in a baton is the unguessable id of its open transaction.
 //! A client that tampers with a baton affects only its own stream, because permissions are checked
 //! on every request.
+//!
+//! A baton is [`BatonState`] as a JSON object, in URL-safe base64 without padding. Unknown members
+//! are ignored, and absent members have their defaults.
 
 use crate::{HranaError, Limits};
 use base64::Engine;

@@ -3,6 +3,8 @@
 //!
 //! Invariant: the marker exists before anything is written to the mirror, and a non-empty file
 //! without a marker is never modified.
+//!
+//! The marker has two lines: `sqlrep mirror 1`, and the cluster's ID as `/status` shows it.
 
 use crate::MirrorError;
 use crate::wal::with_suffix;

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
     use crate::opening::tests::check;
 
-    /// Checks the encodings specified in `docs/internals/formats.md`.
+    /// Checks that the encodings are stable.
     #[test]
     fn encodings_are_stable() {
         let (level, since) = (Level::Local, None);

@@ -2,6 +2,15 @@
 //!
 //! A frame is the length of its body as a little-endian `u32`, followed by the body. A body is a
 //! one-byte tag, followed by the message's fields in the order of their declaration.
+//!
+//! ```text
+//! integer   little-endian
+//! flag      one byte, 0 or 1
+//! optional  a flag, and the value if the flag is 1
+//! text      length (u32), UTF-8
+//! list      count (u32), the elements
+//! pages     list of ascending page numbers (u32), length of all images (u32), the images
+//! ```
 
 use std::io::{self, Read};
 use std::net::SocketAddr;

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use crate::{Marker, Message};
 
-    /// Checks the encodings specified in `docs/internals/formats.md`.
+    /// Checks that the encodings are stable.
     #[test]
     fn encodings_are_stable() {
         let (name, mode) = (|| "a".to_owned(), OpenMode::Existing);

@@ -51,7 +51,7 @@ mod tests {
     use crate::chain::{AnyRequest, AnyResponse};
     use crate::opening::tests::check;
 
-    /// Checks the encodings specified in `docs/internals/formats.md`.
+    /// Checks that the encodings are stable.
     #[test]
     fn encodings_are_stable() {
         let state = State {

@@ -56,7 +56,7 @@ pub(crate) mod tests {
         assert!(M::decode(&[body, &[0]].concat()).is_err());
     }
 
-    /// Checks the encodings specified in `docs/internals/formats.md`.
+    /// Checks that the encodings are stable.
     #[test]
     fn encodings_are_stable() {
         let hello = Hello {

@@ -35,7 +35,7 @@ mod tests {
     use crate::chain::AnyRequest;
     use crate::opening::tests::check;
 
-    /// Checks the encodings specified in `docs/internals/formats.md`.
+    /// Checks that the encodings are stable.
     #[test]
     fn encodings_are_stable() {
         let base = State {

@@ -346,7 +346,7 @@ mod tests {
         ]
     }
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "Log frames".
+    /// Checks that the byte layout is stable.
     #[test]
     fn encoding_is_stable() {
         let id = EntryId {

@@ -183,7 +183,7 @@ mod tests {
         }
     }
 
-    /// Checks the byte layout of a segment's header, as documented in `docs/internals/formats.md`.
+    /// Checks that the byte layout of a segment's header is stable.
     #[test]
     fn encoding_is_stable() {
         let bytes = header(identity(3), 4, 4096);

@@ -359,7 +359,7 @@ mod tests {
         }
     }
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "`log/vote`".
+    /// Checks that the byte layout is stable.
     #[test]
     fn encoding_is_stable() {
         let (disk, _) = disk(&[3, 4]);

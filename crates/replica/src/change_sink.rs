@@ -209,7 +209,7 @@ impl Feed {
 mod tests {
     use super::*;
 
-    /// Checks the encoding specified in `docs/internals/formats.md`.
+    /// Checks that the encoding is stable.
     #[test]
     fn metadata_has_a_prefix_only_while_the_feed_is_on() {
         let mode = Bytes::from_static(b"\x02mode metadata");

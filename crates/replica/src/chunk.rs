@@ -533,7 +533,7 @@ mod tests {
         assert_eq!(read_runs(&of_runs(&[(1, most, 0)])).unwrap().len(), 1);
     }
 
-    /// Checks the snapshot chunk encoding specified in `docs/internals/formats.md`.
+    /// Checks that the snapshot chunk encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let mut expected =

@@ -126,7 +126,7 @@ mod tests {
         );
     }
 
-    /// Checks the reply encoding specified in `docs/internals/formats.md`.
+    /// Checks that the reply encoding is stable.
     #[test]
     fn reply_encoding_is_stable() {
         let took = Duration::new(1, 2);

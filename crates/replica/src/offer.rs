@@ -188,7 +188,7 @@ mod tests {
         offered.extend(Offered::of(offered.end(), [1]), 2).unwrap();
     }
 
-    /// Checks the offer encoding specified in `docs/internals/formats.md`.
+    /// Checks that the offer encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let mut expected = b"\x01\x05\0\0\0\x22\x11\0\0\0\0\0\0\0\0\0\0\0\0\0\0".to_vec();

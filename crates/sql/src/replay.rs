@@ -7,6 +7,18 @@
 //! the transaction is equivalent to one that ran at this position in the log.
 //!
 //! The replay itself is in `writer::replay`.
+//!
+//! The digest covers these bytes for the result of each SQL text. Integers are little-endian, and a
+//! text or BLOB begins with its length in 8 bytes.
+//!
+//! ```text
+//! no statement  0
+//! written       1, last insert id (i64), rows affected (u64)
+//! rows          2, number of columns (u64), their names, their declared types (0, or 1 and a
+//!               text), number of rows (u64), the values row by row
+//! failed        3, extended result code (i32), message
+//! value         0, NULL | 1 and an i64 | 2 and the bits of an f64 | 3 and TEXT | 4 and a BLOB
+//! ```
 
 use crate::{ExecutionContext, Outcome, Rows, SqlError, Value, Written};
 use serde::{Deserialize, Serialize};
@@ -176,7 +188,7 @@ mod tests {
         })
     }
 
-    /// Hashes the bytes given in `docs/internals/formats.md` for a session's digest.
+    /// Checks that the hashed bytes of a session's digest are stable.
     #[test]
     fn encoding_is_stable() {
         let mut table = rows(

@@ -193,7 +193,7 @@ mod tests {
         assert!(Batch::decode(&batch.encode()).is_ok());
     }
 
-    /// Checks the bytes given in `docs/internals/formats.md` for a batch and a request.
+    /// Checks that the encoding of a batch and a request is stable.
     #[test]
     fn encoding_is_stable() {
         let parameters = vec![

@@ -54,8 +54,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Checks the bytes given in `docs/internals/formats.md` for a compressed batch: two literals,
-    /// a match of length 19 at distance 1, and five literals.
+    /// Checks the fixed bytes of a compressed batch: two literals, a match of length 19 at distance
+    /// 1, and five literals.
     #[test]
     fn encoding_is_stable() {
         let bytes = b"\xfe\x1a\0\0\0\x2f\x03a\x01\0\0\x50aaaaa";

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Checks the bytes given in `docs/internals/formats.md` for the metadata of statement mode.
+    /// Checks that the encoding of the metadata of statement mode is stable.
     #[test]
     fn encoding_is_stable() {
         let mut metadata = ModeMetadata {

@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(comes(&other[0], term), (PartOutcome::More, true));
     }
 
-    /// Checks the bytes given in `docs/internals/formats.md` for a split batch.
+    /// Checks that the encoding of a split batch is stable.
     #[test]
     fn encoding_is_stable() {
         let parts = parts(&body(), 7);

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
     use sqlrep_disk::SimulatedDisk;
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "`db/current`".
+    /// Checks that the byte layout is stable.
     #[test]
     fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);

@@ -161,8 +161,7 @@ mod tests {
         assert_ne!(page_hash(one, &[0; 512]), page_hash(two, &[0; 512]));
     }
 
-    /// Checks the hashes documented in `docs/internals/formats.md`, "Checksums". Every `main.sums`
-    /// depends on them.
+    /// Checks that the hashes are stable. Every `main.sums` depends on them.
     #[test]
     fn page_hashes_are_stable() {
         let hash = |page| page_hash(PageNumber::new(page).unwrap(), &[0; 512]);

@@ -256,7 +256,7 @@ mod tests {
     use crate::{Checksum, Metadata};
     use sqlrep_disk::{Disk, OpenMode, SimulatedDisk};
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "`main.journal`".
+    /// Checks that the byte layout is stable.
     #[test]
     fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);

@@ -180,7 +180,7 @@ mod tests {
         })
     }
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "`main.position`".
+    /// Checks that the byte layout is stable.
     #[test]
     fn encoding_is_stable() {
         let mut record = Record {

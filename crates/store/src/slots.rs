@@ -312,8 +312,7 @@ mod tests {
         }
     }
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "Two-slot files". Releases
-    /// must be able to read each other's files.
+    /// Checks that the byte layout is stable. Releases must be able to read each other's files.
     #[test]
     fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);

@@ -195,7 +195,7 @@ mod tests {
         })
     }
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "TCP framing".
+    /// Checks that the byte layout is stable.
     #[test]
     fn encoding_is_stable() {
         let frames = [b"ab".to_vec(), Vec::new(), vec![7; 258]];

@@ -240,7 +240,7 @@ pub(crate) mod tests {
         assert_eq!(body(&bytes), expected);
     }
 
-    /// Checks the codes documented in `docs/internals/formats.md`, "Handshake".
+    /// Checks that the codes are stable.
     #[test]
     fn lane_and_decision_codes_are_stable() {
         for (number, lane) in (0..).zip(Lane::ALL) {

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Checks the encoding of a page mode command specified in `docs/internals/formats.md`.
+    /// Checks that the encoding of a page mode command is stable.
     #[test]
     fn encoding_is_stable() {
         let mut body = Body {

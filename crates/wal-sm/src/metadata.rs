@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Checks the encoding of page mode's metadata specified in `docs/internals/formats.md`.
+    /// Checks that the encoding of page mode's metadata is stable.
     #[test]
     fn encoding_is_stable() {
         let metadata = Metadata {

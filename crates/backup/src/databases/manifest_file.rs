@@ -1,4 +1,9 @@
-//! The manifest as a SQLite database in memory. `docs/internals/formats.md` specifies its tables.
+//! The manifest as a SQLite database in memory. `manifest_schema` defines its tables.
+//!
+//! Times are in milliseconds since 1970, and other 64-bit numbers except `bytes_max` are 16
+//! hexadecimal digits. The columns from `txid` on are NULL for an empty database. The table
+//! `settings` has the cluster settings `databases` and `default_aliases`, and the values that
+//! [`Manifest`] names.
 
 use super::manifest::{Listed, Manifest, Upload};
 use crate::error::BackupError;
@@ -187,7 +192,7 @@ mod tests {
     use super::*;
     use crate::store::DirectoryStore;
 
-    /// Checks the tables specified in `docs/internals/formats.md`, "The manifest of a backup".
+    /// Checks that the tables are stable.
     #[test]
     fn a_row_has_the_documented_columns_and_a_newer_format_is_rejected() {
         let mut file = ManifestFile::new().unwrap();

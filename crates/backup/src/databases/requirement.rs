@@ -4,6 +4,10 @@
 //!
 //! Invariant: the file names a transaction only after it is stored. It must therefore be read
 //! before the manifest's files are listed. A late write by a former leader can only lower it.
+//!
+//! ```text
+//! {"cluster":"00000000000000ab","index":42,"owners":[],"txid":7}
+//! ```
 
 use super::paths::{MANIFEST_PATH, manifest_stamp};
 use crate::error::BackupError;
@@ -134,7 +138,7 @@ pub(super) fn unmet(root: &dyn Store, fault: &str, result: &str) -> BackupError 
 mod tests {
     use super::*;
 
-    /// Checks the example in `docs/internals/formats.md`, "The manifest of a backup".
+    /// Checks that the format is stable.
     #[test]
     fn the_file_has_the_documented_keys() {
         let text = r#"{"cluster":"00000000000000ab","index":42,"owners":[],"txid":7}"#;

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use sqlrep_ltx::Txid;
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`.
+    /// Checks that the byte layout is stable.
     #[test]
     fn a_checksum_round_trips_through_a_header() {
         let mut header = Header::new(PageSize::new(512).unwrap(), 1, Txid(1), Txid(1), 0);

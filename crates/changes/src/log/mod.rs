@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Other members store the same events, so damage is never fatal: it shrinks the coverage, and the
-//! resulting hole can be filled or reported. `docs/internals/formats.md` specifies the files.
+//! resulting hole can be filled or reported. `segment` and `record` specify the files.
 
 mod durable;
 mod read;

@@ -1,4 +1,16 @@
 //! Small checksummed records: the header of a segment, the manifest and the delivered cursor.
+//!
+//! A record consists of an 8-byte magic, the version in 4 bytes, fields of 8 bytes each, and the
+//! crc32 of all preceding bytes. Numbers are little-endian.
+//!
+//! ```text
+//! record          magic     fields
+//! segment header  SQLRCSEG  number, index after which the coverage begins, expiry floor
+//! manifest        SQLRCMAN  1 if the start is known, start, expiry floor, number of lost ranges,
+//!                           number of complete segments, the ranges, the segments
+//! delivered       SQLRCDLV  index, sequence number (2^32 - 1 for the end of the entry),
+//!                           1 if the cluster is known, hash of the cluster's ID
+//! ```
 
 use super::DIRECTORY;
 use crate::{Cursor, Position};

@@ -2,6 +2,17 @@
 //!
 //! A frame covers the log indexes after the previous frame up to its own index. A frame without a
 //! body only extends the coverage. Every valid prefix of a segment is therefore a valid segment.
+//!
+//! ```text
+//! offset  size  field of a frame, little-endian
+//!      0     8  length n of the body; 0 if the entry has no events
+//!      8     8  log index, which is greater than that of the previous frame
+//!     16     4  crc32 of the segment's number (8 bytes), the 16 bytes above, and the body
+//!     20     n  body: time in Unix milliseconds (8 bytes), database tag, events (see codec)
+//! ```
+//!
+//! The database tag is empty for the default database, and otherwise the byte 128 and the ID in 8
+//! bytes. The header is a record (see `record`).
 
 use super::{DIRECTORY, record};
 use crate::encoded::{EncodedEntry, Extent, database_tag, take_database_tag};

@@ -2,6 +2,12 @@
 //!
 //! If there are idempotency keys, they follow the state, and a footer follows them. Releases up to
 //! 0.1.5 take all bytes for the state, so a receiver that doesn't greet gets no keys.
+//!
+//! ```text
+//! state, keys, length of the state (8 bytes), XXH3-128 of the state (16 bytes)
+//! ```
+//!
+//! The hash is seeded with the length of the keys. Both numbers are little-endian.
 
 use crate::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
 use bytes::Bytes;

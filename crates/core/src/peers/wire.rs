@@ -272,7 +272,7 @@ mod tests {
         }
     }
 
-    /// Checks the encoding specified in `docs/internals/formats.md`, "Client lane".
+    /// Checks that the encoding is stable.
     #[test]
     fn request_encoding_is_stable() {
         let request = Bytes::from_static(b"ab");
@@ -378,7 +378,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding specified in `docs/internals/formats.md`, "Client lane".
+    /// Checks that the encoding is stable.
     #[test]
     fn response_encoding_is_stable() {
         let id = EntryId {
@@ -477,7 +477,7 @@ mod tests {
         );
     }
 
-    /// Checks the error numbers specified in `docs/internals/formats.md`.
+    /// Checks that the error numbers are stable.
     #[test]
     fn error_encoding_is_stable() {
         let leader = Some(node());

@@ -462,7 +462,7 @@ mod tests {
         assert_eq!(ended(), (true, true));
     }
 
-    /// Checks the encoding specified in `docs/internals/formats.md`, "Members".
+    /// Checks that the encoding is stable.
     #[test]
     fn membership_encoding_is_stable() {
         let peer = Peer {
@@ -485,7 +485,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding specified in `docs/internals/formats.md`, "Append lane".
+    /// Checks that the encoding is stable.
     #[test]
     fn append_lane_encoding_is_stable() {
         let payloads = [
@@ -508,7 +508,7 @@ mod tests {
         is(&AppendResponse::HigherVote(vote()), &[b"\x02", VOTE]);
     }
 
-    /// Checks the encoding specified in `docs/internals/formats.md`, "Control lane".
+    /// Checks that the encoding is stable.
     #[test]
     fn control_lane_encoding_is_stable() {
         let ballot = || Ballot {
@@ -575,7 +575,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding specified in `docs/internals/formats.md`, "Snapshot lane".
+    /// Checks that the encoding is stable.
     #[test]
     fn snapshot_lane_encoding_is_stable() {
         let header = SnapshotFrame::Header {

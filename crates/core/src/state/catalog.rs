@@ -5,6 +5,9 @@
 //! bytes. Every change of the catalog records a key, so a catalog never follows an empty table.
 //!
 //! Invariant: the outcome of a change depends only on the log.
+//!
+//! The users follow the rows up to the end of the table, each as a name and a record. If there are
+//! users, the number of rows is present even if it is 0.
 
 use crate::codec::{self, CodecError};
 use crate::state::{Keys, UserRecords};
@@ -375,7 +378,7 @@ mod tests {
         assert_eq!(catalog.clone().into_chunks().count(), 4);
     }
 
-    /// Checks the encoding specified in `docs/internals/formats.md`, "The catalog".
+    /// Checks that the encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let catalog = &mut Catalog::default();

@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(opened, envelope(Some(key)));
     }
 
-    /// Checks the encoding of commands and metadata specified in `docs/internals/formats.md`.
+    /// Checks that the encoding of commands and metadata is stable.
     #[test]
     fn encoding_is_stable() {
         let seal = |content| {

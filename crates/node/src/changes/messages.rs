@@ -87,7 +87,7 @@ mod tests {
     use crate::peer::{ChangesCall, ChangesResponse, Fetch, PeerRequest, PeerResponse};
     use sqlrep_changes::{Cursor, Event, Position, Record};
 
-    /// Checks the encoding specified in `docs/internals/formats.md`.
+    /// Checks that the encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let request = |call| peer::encode(&PeerRequest::Changes(call));

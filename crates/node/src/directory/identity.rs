@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(Identity::decode(text.as_bytes()).unwrap(), identity);
     }
 
-    /// Checks the identity file format specified in `docs/internals/formats.md`.
+    /// Checks that the identity file format is stable.
     #[test]
     fn encoding_is_stable() {
         let limits = [

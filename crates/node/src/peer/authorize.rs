@@ -231,7 +231,7 @@ mod tests {
         }
     }
 
-    /// Checks the voucher encoding specified in `docs/internals/formats.md`.
+    /// Checks that the voucher encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let voucher = authorizer(7, "u", "p").voucher(node(1), true);

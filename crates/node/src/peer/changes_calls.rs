@@ -1,5 +1,5 @@
-//! The feed's requests to other members, which `docs/internals/formats.md` specifies. They are sent
-//! only while the feed is on, and all members then support them.
+//! The feed's requests to other members. They are sent only while the feed is on, and all members
+//! then support them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

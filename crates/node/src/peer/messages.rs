@@ -299,7 +299,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding of peer requests and responses specified in `docs/internals/formats.md`.
+    /// Checks that the encoding of peer requests and responses is stable.
     #[test]
     fn encoding_is_stable() {
         let levels = [

@@ -83,7 +83,7 @@ mod tests {
     use sqlrep_service::monitor::{ApplicationState, ApplicationStatus};
     use std::time::Duration;
 
-    /// Checks the encoding specified in `docs/internals/formats.md`.
+    /// Checks that the encoding is stable.
     #[test]
     fn the_status_of_a_leader_has_the_documented_bytes() {
         let mut task = sqlrep_service::TaskStatus::default();

@@ -45,7 +45,7 @@ mod tests {
     use crate::peer::{PeerRequest, PeerResponse, encode};
     use std::time::Duration;
 
-    /// Checks the encoding specified in `docs/internals/formats.md`.
+    /// Checks that the encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let (txid, wait_max) = (5, Duration::new(6, 7));

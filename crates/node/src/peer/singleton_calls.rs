@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use crate::peer::{PeerRequest, PeerResponse, encode};
 
-    /// Checks the encoding specified in `docs/internals/formats.md`.
+    /// Checks that the encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let (generation, holder, name, node) = (5, 6, "a".to_owned(), "n".to_owned());

@@ -108,7 +108,7 @@ mod tests {
     use crate::peer::encode;
     use sqlrep_core::Term;
 
-    /// Checks the encoding specified in `docs/internals/formats.md`.
+    /// Checks that the encoding is stable.
     #[test]
     fn encoding_is_stable() {
         let (hold, client) = (9, "x".to_owned());

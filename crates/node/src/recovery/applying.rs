@@ -113,7 +113,7 @@ mod tests {
         }
     }
 
-    /// Checks the `applying` file format specified in `docs/internals/formats.md`.
+    /// Checks that the `applying` file format is stable.
     #[test]
     fn encoding_is_stable() {
         let text = "sqlrep applying 1\nindex 00000000000000004711\nterm  00000000000000000003\n";

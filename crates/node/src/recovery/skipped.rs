@@ -105,7 +105,7 @@ mod tests {
         }
     }
 
-    /// Checks the `passed-over` file format specified in `docs/internals/formats.md`.
+    /// Checks that the `passed-over` file format is stable.
     #[test]
     fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);

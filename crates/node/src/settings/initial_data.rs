@@ -90,7 +90,7 @@ mod tests {
         NodeId::new(number).unwrap().for_directory(99)
     }
 
-    /// Checks the format specified in `docs/internals/formats.md`.
+    /// Checks that the format is stable.
     #[test]
     fn encoding_is_stable() {
         let check = |record: Record, text: &str| {

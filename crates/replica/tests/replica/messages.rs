@@ -3,8 +3,7 @@
 use sqlrep_replica::{codec, messages};
 use sqlrep_sql::{ConnectionCounters, Outcome};
 
-/// Decodes the bytes that `docs/internals/formats.md` gives for a session's call that carries
-/// counters.
+/// Decodes the fixed bytes of a session's call that carries counters.
 #[test]
 fn encoding_of_the_report_of_a_function_write_is_stable() {
     let rows: &[u8] = b"\x01\x01\x01a\x01\0\0\0\0\0";

@@ -163,7 +163,7 @@ fn the_order_of_a_replaced_collation_is_not_damage_but_a_wrong_entry_is() {
     }
 }
 
-/// Checks the format documented in `docs/internals/formats.md`.
+/// Checks that the format is stable.
 #[test]
 fn a_dump_declares_what_depends_on_the_application() {
     let sql = "CREATE TABLE t (x, y COLLATE c2 CHECK (f1(y))); CREATE INDEX i ON t (x COLLATE c1);

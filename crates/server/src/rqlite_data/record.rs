@@ -70,7 +70,7 @@ fn failure(operation: &str, path: &Path, error: &io::Error) -> ServerError {
 mod tests {
     use super::*;
 
-    /// Checks the format specified in `docs/internals/formats.md`.
+    /// Checks that the format is stable.
     #[test]
     fn encoding_is_stable() {
         let directory = tempfile::tempdir().unwrap();

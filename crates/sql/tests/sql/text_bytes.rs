@@ -15,7 +15,7 @@ fn request(statement: Statement) -> Request {
     }
 }
 
-/// Checks the encoding that `docs/internals/formats.md` specifies.
+/// Checks that the encoding is stable.
 #[test]
 fn only_a_request_under_new_rules_changes_the_result() {
     let requesting = Statement::text(SELECT).with_text_bytes();

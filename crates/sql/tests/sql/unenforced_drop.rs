@@ -41,7 +41,7 @@ fn failures(reply: &Reply) -> Vec<bool> {
     reply.outcomes.iter().map(failed).collect()
 }
 
-/// Checks the encoding that `docs/internals/formats.md` specifies.
+/// Checks that the encoding is stable.
 #[test]
 fn only_the_mark_under_new_rules_keeps_the_rows() {
     let mark = Parameter::Named("\0drop".to_owned(), Value::Null);

@@ -120,7 +120,7 @@ pub(crate) fn read(
 mod tests {
     use super::*;
 
-    /// Checks the byte layout documented in `docs/internals/formats.md`, "Tenants".
+    /// Checks that the byte layout is stable.
     #[test]
     fn encoding_is_stable() {
         let row = Row {

@@ -346,9 +346,8 @@ proptest! {
     }
 }
 
-/// Checks the page set encoding specified in `docs/internals/formats.md`. LZ4 output may change
-/// with the library version, so the compressed encodings are only decoded here. The run encoding is
-/// checked in both directions.
+/// Checks that the page set encoding is stable. LZ4 output may change with the library version, so
+/// the compressed encodings are only decoded here. The run encoding is checked in both directions.
 #[test]
 fn encoding_is_stable() {
     let case = Case::small();

@@ -11,7 +11,7 @@ use sqlrep_env::Env;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Identifies the format, which `docs/internals/formats.md` specifies.
+/// Identifies the format. The secret follows as a JSON object, in URL-safe base64 without padding.
 const PREFIX: &str = "sqlrep1-";
 
 /// The format with an application. Earlier releases must reject it, because they would set up a

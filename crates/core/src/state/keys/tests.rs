@@ -326,7 +326,7 @@ fn clone_is_not_affected_by_later_changes() {
     assert_eq!(bytes(&before), encoded);
 }
 
-/// Checks the encoding specified in `docs/internals/formats.md`.
+/// Checks that the encoding is stable.
 #[test]
 fn encoding_is_stable() {
     let mut keys = Keys::default();

@@ -1,4 +1,7 @@
 //! The files that placeholders have replaced, which are kept until their databases are purged.
+//!
+//! Such a file is named `.NAME.INODE.ID.STAMP.sqlrep-original`, after the database's name, the
+//! file's inode number, the database's ID, and the file's [`stamp`] at the import.
 
 use sqlrep_core::DatabaseId;
 use sqlrep_user_file::may_have_writer;
