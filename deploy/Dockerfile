@@ -24,5 +24,7 @@ ENV TMPDIR=/data
 # Succeeds while the node responds, also during a restore or without a leader. With TLS or users,
 # set SQLREP_ADDR, SQLREP_CA_CERT, SQLREP_USER and SQLREP_PASSWORD_FILE in the container.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=10m CMD ["/sqlrep", "status"]
+# The default command exits unless the container has users in SQLREP_AUTH, or
+# SQLREP_ALLOW_UNAUTHENTICATED=true. Don't set that here: it would open every node of this image.
 ENTRYPOINT ["/sqlrep"]
 CMD ["node", "--mode=page", "--data-dir=/data", "--http-addr=0.0.0.0:4001", "--http-adv-addr=localhost:4001"]

@@ -10,6 +10,8 @@ x-node: &node
   cap_drop: [ALL]
 
 x-flags: &flags
+  # Every program on this machine, and every container on the project's network, has full access.
+  SQLREP_ALLOW_UNAUTHENTICATED: "true"
   SQLREP_MODE: page
   SQLREP_DATA_DIR: /data
   SQLREP_HTTP_ADDR: 0.0.0.0:4001

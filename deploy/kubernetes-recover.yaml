@@ -1,5 +1,5 @@
 # Forms a new cluster from the volume of a stopped node. Replace IMAGE and CLAIM, as described under
-# "Recovering from quorum loss" in docs/operating/deployment.md.
+# "Recovering from quorum loss" in docs/applications/kubernetes.md.
 apiVersion: v1
 kind: Pod
 metadata:

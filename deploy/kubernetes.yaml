@@ -1,6 +1,7 @@
 # Runs three nodes, each with its own volume: kubectl apply -f deploy/kubernetes.yaml
 # Clients inside the Kubernetes cluster reach a ready node at http://sqlrep:4001.
-# This example has no TLS, users or backup. For production, use the chart in deploy/helm/sqlrep.
+# This example has no TLS, users or backup: EVERY POD in the Kubernetes cluster can read and change
+# the data. For production, use the chart in deploy/helm/sqlrep.
 apiVersion: v1
 kind: Service
 metadata:
@@ -74,6 +75,15 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Anyone who can reach the pods has full access.
+            - {name: SQLREP_ALLOW_UNAUTHENTICATED, value: "true"}
+            # Without authentication, a node rejects unknown host names. Names that are a single
+            # label, or end in .svc or .local, need no listing.
+            - name: SQLREP_HTTP_ALLOW_HOST
+              value: "sqlrep.$(POD_NAMESPACE),sqlrep-nodes.$(POD_NAMESPACE),\
+                $(POD_NAME).sqlrep-nodes.$(POD_NAMESPACE)"
           args:
             - node
             - --mode=page

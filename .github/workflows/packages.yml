@@ -63,7 +63,7 @@ jobs:
       - run: docker build -f deploy/Dockerfile -t sqlrep:local .
       - name: Run a node from the image
         run: |
-          docker run --detach --name node sqlrep:local
+          docker run --detach --name node --env SQLREP_ALLOW_UNAUTHENTICATED=true sqlrep:local
           trap 'docker logs node' EXIT
           timeout 60 sh -c \
             'until docker exec node /sqlrep shell -c "CREATE TABLE t (x)"; do sleep 1; done'

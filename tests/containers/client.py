@@ -1,9 +1,10 @@
 """usage: client.py write|read isso|pocketbase|sqlrep HOST:PORT...
 
 Runs in a container. `write` stores unique texts until its input ends, and prints each outcome.
-`read` prints the stored texts.
+`read` prints the stored texts. Requests are those of the user admin if ADMIN_PASSWORD is set.
 """
 
+import base64
 import itertools
 import json
 import os
@@ -25,10 +26,14 @@ def request(host: str, path: str, body: object = None) -> Any:
         connection.connect()
         # A supervisor holds a connection for up to 30 s.
         connection.sock.settimeout(40)
+        headers = {"Content-Type": "application/json"}
+        if password := os.environ.get("ADMIN_PASSWORD"):
+            pair = base64.b64encode(f"admin:{password}".encode()).decode()
+            headers["Authorization"] = f"Basic {pair}"
         if body is None:
-            connection.request("GET", path)
+            connection.request("GET", path, headers=headers)
         else:
-            connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
+            connection.request("POST", path, json.dumps(body), headers)
         response = connection.getresponse()
         if response.status not in (200, 201):
             raise HTTPException(f"status {response.status}")

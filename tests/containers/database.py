@@ -3,7 +3,7 @@
 import json
 import secrets
 
-from commands import DEPLOY, run, until
+from commands import DEPLOY, CommandError, run, until
 from programs import IMAGES
 from release import Release
 
@@ -17,19 +17,41 @@ cat key; echo; cat crt
 
 
 def upgrade(release: Release) -> None:
+    """A release without Secrets upgrades only by choice, and is then protected while it serves."""
+
     def security() -> object:
         spec = release.get("pod", f"{release.set}-0")["spec"]
         return spec["securityContext"], spec["containers"][0]["securityContext"]
 
-    release.install(release.options.previous_chart, image=release.options.previous_image)
+    options = release.options
+    release.install(options.previous_chart, image=options.previous_image, secrets={})
     before = security()
+    try:
+        release.begin_upgrade(image=options.image)
+    except CommandError as error:
+        assert "--set allowUnauthenticated=true" in str(error), error
+    else:
+        raise AssertionError("the chart upgrades an open release without allowUnauthenticated")
     with release.client("sqlrep", release.set).writing():
-        release.upgrade(image=release.options.image)
+        release.upgrade(image=options.image, allowUnauthenticated=True)
     assert security() == before
+    _check_host_names(release, release.set)
+
+    # "Protecting an open release" in docs/applications/kubernetes.md.
     with release.client("sqlrep", release.set).writing() as writes:
-        release.upgrade(podAnnotations={"restarted": "once"})
+        release.upgrade(secrets=release.secrets(), extraArgs=["--tls-optional"])
+        release.upgrade(extraArgs=[], allowUnauthenticated=False)
     writes.check_none_refused()
+    assert release.anonymous_status(release.set, release.set) == 401
     release.uninstall()
+
+
+def _check_host_names(release: Release, service: str) -> None:
+    """Checks that open nodes accept every name of their Service, and reject a foreign one."""
+    short = f"{service}.{release.namespace}"
+    for host in service, short, f"{short}.svc", f"{short}.svc.cluster.local":
+        assert release.anonymous_status(service, host) == 200, host
+    assert release.anonymous_status(service, "page.example") == 403
 
 
 def tls(release: Release) -> None:
@@ -68,6 +90,7 @@ def manifest(release: Release) -> None:
     release.kubectl(*ready)
     client = release.client("sqlrep", "sqlrep")
     texts = client.fill()
+    _check_host_names(release, "sqlrep")
     release.kubectl("delete", "pods", "--selector=app=sqlrep")
     release.kubectl(*ready)
     client.check_stored(texts)

@@ -125,7 +125,7 @@ def restore(release: Release) -> None:
 
 
 def recover(release: Release) -> None:
-    """Follows "Recovering from quorum loss" in docs/operating/deployment.md."""
+    """Follows "Recovering from quorum loss" in docs/applications/kubernetes.md."""
     texts = release.client().fill()
     survivor = release.active()
     lost = release.pods().keys() - {survivor}

@@ -18,6 +18,8 @@ spec:
         - name: client
           image: $image
           command: [sleep, infinity]
+          volumeMounts: [{name: backup, mountPath: /backup}]
+      volumes: [{name: backup, persistentVolumeClaim: {claimName: backup}}]
 ---
 apiVersion: v1
 kind: PersistentVolume

@@ -1,7 +1,9 @@
 """One Helm release, in a namespace of its own. All state is in the cluster, so a run can resume."""
 
+import base64
 import json
 import re
+import shlex
 import time
 import uuid
 from argparse import Namespace
@@ -16,6 +18,13 @@ from writes import Client
 CHART = DEPLOY / "helm/sqlrep"
 WAIT = ["--wait", "--timeout=5m"]
 
+# Prints the status of an anonymous query that is sent to the address $1, with the Host header $2.
+ANONYMOUS_QUERY = """import http.client, sys
+connection = http.client.HTTPConnection(sys.argv[1], 4001, timeout=10)
+connection.request("GET", "/db/query?q=SELECT+1", headers={"Host": sys.argv[2]})
+print(connection.getresponse().status)
+"""
+
 
 class Release:
     def __init__(self, options: Namespace, name: str) -> None:
@@ -23,6 +32,7 @@ class Release:
         self.name = name
         self.namespace = f"sqlrep-test-{name}"
         self.set = f"{name}-sqlrep"
+        self.secret = f"{self.set}-auth"
         self.selector = f"app.kubernetes.io/instance={name}"
         # Every command names the cluster, because the current context may be a real one.
         target = [f"--kubeconfig={options.kubeconfig}", f"--namespace={self.namespace}"]
@@ -57,8 +67,8 @@ class Release:
         line = re.compile(r"app runs on node ([\w-]+)")
         return until("an instance", lambda: line.search(self.sqlrep("status")))[1]
 
-    def client(self, program: str = "", service: str = "", avoid: str = "") -> Client:
-        """Returns a client of the application by default, on another machine than `avoid`."""
+    def enter_client(self, avoid: str = "") -> list[str]:
+        """Returns the command that enters a client's pod, on another machine than `avoid`."""
 
         def enter() -> list[str] | None:
             for name, pod in self.pods("role=client").items():
@@ -67,26 +77,62 @@ class Release:
                     return self.enter(name, "client")
             return None
 
+        return until("a client", enter)
+
+    def client(self, program: str = "", service: str = "", avoid: str = "") -> Client:
+        """Returns a client of the application by default, on another machine than `avoid`."""
+        enter = self.enter_client(avoid)
+        if program == "sqlrep":
+            password = base64.b64decode(self.get("secret", self.secret)["data"]["password"])
+            enter += ["env", f"ADMIN_PASSWORD={password.decode()}"]
         spec = self.get("service", service or f"{self.set}-app")["spec"]
         address = f"{spec['clusterIP']}:{spec['ports'][0]['port']}"
-        return Client(until("a client", enter), program or self.name, address)
+        return Client(enter, program or self.name, address)
+
+    def anonymous_status(self, service: str, host: str) -> int:
+        """Returns the status of a query without credentials, with `host` as its Host header."""
+        address = self.get("service", service)["spec"]["clusterIP"]
+        command = [*self.enter_client(), "python3", "-c", ANONYMOUS_QUERY, address, host]
+        return int(until("a response", lambda: run(*command), 60))
 
     def create_fixtures(self) -> None:
         text = Template((HERE / "fixtures.yaml").read_text()).substitute(
             namespace=self.namespace, image=IMAGES[0], shared=self.options.shared_directory
         )
         self.kubectl("apply", "--filename=-", stdin=text)
+        if not self.kubectl("get", "secret", self.secret, "--ignore-not-found"):
+            self._create_secret()
+
+    def _create_secret(self) -> None:
+        """Runs the commands that the chart prints when it rejects its default values."""
+        try:
+            self.helm("template", CHART)
+        except CommandError as error:
+            commands = re.search(r"^password=.*^END$", str(error), re.MULTILINE | re.DOTALL)
+            assert commands, error
+            kubectl = f'kubectl() {{ command {shlex.join(self._kubectl)} "$@"; }}'
+            run("sh", "-ec", f"{kubectl}\n{commands[0]}")
+        else:
+            raise AssertionError("the chart accepts its default values")
+
+    def secrets(self) -> dict[str, str]:
+        """Returns the least value of `secrets` that the chart accepts."""
+        return {"users": self.secret, "nodeSecret": self.secret}
 
     def install(self, chart: Path = CHART, **values: object) -> None:
         """Replaces any earlier installation and its volumes."""
         self.create_fixtures()
         self.uninstall()
-        backup = f"file:///backup/{uuid.uuid4()}"
+        # A node doesn't restore from a missing directory. Nodes run as various users.
+        directory = f"/backup/{uuid.uuid4()}"
+        run(*self.enter_client(), "mkdir", "--mode=777", directory)
+        backup = f"file://{directory}"
         defaults = {
             "image": self.options.image,
             "antiAffinity": "preferred",
             "memoryMiB": 256,
             "resources": {"requests": {"cpu": "100m"}},
+            "secrets": self.secrets(),
             "backup": {"url": backup, "restoreFrom": backup, "claimName": "backup"},
         }
         began = time.monotonic()

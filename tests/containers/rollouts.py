@@ -14,6 +14,7 @@ def install(release: Release) -> None:
         release.settle()
     writes.check_none_refused()
     assert not any(app_status(pod)["restartCount"] for pod in release.pods().values())
+    assert release.anonymous_status(release.set, release.set) == 401
     _check_unprivileged(release)
     _check_shared_directory(release)
     if release.name == "isso":

@@ -2,5 +2,5 @@ apiVersion: v2
 name: sqlrep
 description: A replicated SQLite server for high availability
 type: application
-version: 0.2.0
+version: 0.3.0
 kubeVersion: ">=1.25.0-0"

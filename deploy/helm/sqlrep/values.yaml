@@ -4,33 +4,46 @@ imagePullPolicy: IfNotPresent
 # Names of Secrets.
 imagePullSecrets: []
 
-# Number of voters: 1, 3, 5 or 7. Before you lower it, see "Kubernetes" in docs/operating/deployment.md.
+# Number of voters: 1, 3, 5 or 7. Before you lower it, see docs/applications/kubernetes.md.
 replicas: 3
 # `page` or `statement`. It can't be changed after the installation.
 mode: page
 
-# An application that runs in the nodes' pods. See docs/applications/kubernetes.md.
+# An application that runs in the nodes' pods. See docs/applications/kubernetes.md. It is the
+# container `app`, and the node is the sidecar `sqlrep`, whose volume and Secrets it can't see.
 app: {}
   # image: example/notes:2
   # # The image's ENTRYPOINT, followed by its CMD.
   # command: [notes, serve]
-  # # The files that the application opens. Each directory is replaced with an empty one, unless
-  # # volumeMounts has a volume exactly there. All pods may share that volume.
+  # # The files that the application opens. The first is the database `default`, and must stay
+  # # first. Each other one is the database with its file name, and is created if it is missing.
+  # # Their directories, /tmp and /opt/sqlrep are replaced with empty ones. If volumeMounts has a
+  # # volume exactly at a database's directory, that volume stays, and gets only a link. All pods may
+  # # share it. With FUSE, a database that exists there moves into the cluster.
   # databases: [/data/notes.db]
-  # # The Service NAME-app has this port. The application must listen on all addresses.
+  # # The Service NAME-app has this port. The application must listen on all addresses. sqlrep uses
+  # # 4001, 4002 and 4080.
   # port: 8080
   # # false runs an instance in every pod.
   # singleton: true
   # # true uses FUSE instead of the library, in a privileged container.
   # fuse: false
-  # # The program's UID and GID. With FUSE, it otherwise runs as root, with all capabilities.
+  # # The program's UID and GID. With the library, the default is the user of podSecurityContext,
+  # # not the image's. With FUSE, the default is root with all capabilities, and the daemon, probes,
+  # # hooks and `kubectl exec` always run as root. For an entrypoint that starts as root and changes
+  # # its user, give podSecurityContext the final user and group instead, and set securityContext
+  # # to {runAsUser: 0, runAsNonRoot: false, capabilities: {}}.
   # user: 1000
   # # false runs only the nodes, for example while you load a database.
   # enabled: true
   # # These have Kubernetes' syntax: env, envFrom, imagePullPolicy, lifecycle, livenessProbe,
   # # readinessProbe, resources, securityContext, startupProbe, volumeMounts, volumes, workingDir.
+  # # A probe's port must be a number. A singleton's probes pass on a standby, and can't use grpc.
+  # # After each takeover, its liveness probe waits for the total time of startupProbe, or for its
+  # # own initialDelaySeconds, or else for 60 s.
 
-# Each node's volume. These values can't be changed after the installation.
+# Each node's volume. These values can't be changed after the installation, so expand each
+# PersistentVolumeClaim for more space.
 storage:
   size: 10Gi
   # Empty selects the default storage class.
@@ -45,7 +58,13 @@ resources:
   requests:
     cpu: 500m
 
-# Names of existing Secrets in the release's namespace. An empty name turns the feature off.
+# true runs the nodes without the required Secrets below. Anyone who can reach the pods then has full
+# access to the data. The nodes still reject host names other than those of the chart's Services, so
+# list all names that your clients use in SQLREP_HTTP_ALLOW_HOST in extraEnv if you add one.
+allowUnauthenticated: false
+
+# Names of existing Secrets in the release's namespace. One Secret can serve several purposes. The
+# chart requires `users`, and `nodeSecret` or `nodeTls`. Without them, it prints how to create them.
 secrets:
   # Enables HTTPS. Keys: tls.crt and tls.key. The certificate should be valid for the names that
   # clients use, and for *.NAME-nodes.NAMESPACE.svc, which the nodes advertise.
@@ -56,8 +75,9 @@ secrets:
   # certificate must be valid for NAME-nodes.NAMESPACE.svc, as a server and as a client. Every
   # certificate from that CA can join the cluster, so use a dedicated CA.
   nodeTls: ""
-  # Enables authentication, and requires nodeSecret or nodeTls. Key: users.json. The file must have
-  # the entry {"username": "*", "perms": ["ready"]}, or no pod passes its readiness probe.
+  # Enables authentication. Key: users.json. The probes send no credentials, so the file must have
+  # the entry {"username": "*", "perms": ["ready"]}, and --http-verify-client can't be used. The
+  # optional keys username and password are the credentials for `kubectl exec … /sqlrep`.
   users: ""
   # Credentials for the backup. Each key is both an environment variable, such as AWS_ACCESS_KEY_ID,
   # and a file in /etc/sqlrep/backup. Put a URL that contains a password in the key SQLREP_BACKUP.
@@ -74,13 +94,15 @@ backup:
   # An existing ReadWriteMany claim that all pods mount at /backup, for file:///backup/app.
   claimName: ""
 
-# More flags for `sqlrep node`, such as --backup-retention=168h. They are passed literally.
+# More flags for `sqlrep node`, such as --backup-retention=168h. They are passed literally. With
+# `app`, they override the chart's --mount-reads=lease and the library's --mount-begin=immediate.
 extraArgs: []
 # More environment variables, as NAME: "value".
 extraEnv: {}
 
 # Kubernetes restarts ready pods even while another one is down, which can cost the quorum. An
-# upgrade therefore fails while a node other than the last is down. Set this to upgrade anyway.
+# upgrade therefore fails while a node other than the last is down, and needs permission to get
+# pods. Set this to upgrade anyway.
 upgradeWhileUnready: false
 
 # Also applies to the application. Set a key to null to remove it, as for the three IDs on OpenShift.
@@ -101,6 +123,7 @@ antiAffinity: required
 nodeSelector: {}
 tolerations: []
 podLabels: {}
+# For example, to let Prometheus collect /metrics from port 4001, as a user who has `status`.
 podAnnotations: {}
 # An existing service account, for example one with a cloud role for the backup.
 serviceAccountName: ""

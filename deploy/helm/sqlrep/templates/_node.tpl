@@ -9,6 +9,20 @@ resources: {{- merge $resources (default dict .Values.resources) | toYaml | nind
 securityContext: {{ include "sqlrep.override" (list $security .Values.securityContext) }}
 {{- end -}}
 
+{{/*
+The names of a node that it would reject as a Host header without authentication. It accepts the
+other forms, which are a single label, or end in .svc or .local.
+*/}}
+{{- define "sqlrep.hosts" -}}
+{{- $name := include "sqlrep.name" . -}}
+{{- $pod := printf "$(POD_NAME).%s-nodes" $name -}}
+{{- $hosts := list $pod -}}
+{{- range list $name (print $name "-ready") (print $name "-nodes") $pod -}}
+  {{- $hosts = append $hosts (print . "." $.Release.Namespace) -}}
+{{- end -}}
+{{- join "," $hosts -}}
+{{- end -}}
+
 {{/* The node's container. */}}
 {{- define "sqlrep.node" -}}
 {{- $name := include "sqlrep.name" . -}}
@@ -22,6 +36,13 @@ securityContext: {{ include "sqlrep.override" (list $security .Values.securityCo
   {{- /* For the commands of `kubectl exec`. */ -}}
   {{- $_ := set $env "SQLREP_ADDR" (printf "https://$(POD_NAME).%s:4001" $nodes) -}}
   {{- $_ := set $env "SQLREP_CA_CERT" "/etc/sqlrep/http-tls/tls.crt" -}}
+{{- end -}}
+{{- if .Values.allowUnauthenticated -}}
+  {{- /* Unlike a flag, the variable doesn't stop a release that doesn't know it. */ -}}
+  {{- $_ := set $env "SQLREP_ALLOW_UNAUTHENTICATED" "true" -}}
+{{- end -}}
+{{- if not $secrets.users -}}
+  {{- $_ := set $env "SQLREP_HTTP_ALLOW_HOST" (include "sqlrep.hosts" .) -}}
 {{- end -}}
 {{- if gt (len $app.files) 1 -}}
   {{- $_ := set $env "SQLREP_DATABASES" "true" -}}
@@ -42,6 +63,13 @@ env:
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
   - name: SQLREP_BOOTSTRAP_EXPECT
     valueFrom: {configMapKeyRef: {name: "{{ $name }}-nodes", key: replicas}}
+  {{- with $secrets.users }}
+  {{- /* For the commands of `kubectl exec`. */}}
+  - name: SQLREP_USER
+    valueFrom: {secretKeyRef: {name: {{ quote . }}, key: username, optional: true}}
+  - name: SQLREP_PASSWORD
+    valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password, optional: true}}
+  {{- end }}
   {{- range $variable, $value := $env }}
   {{- if not (hasKey (default dict $.Values.extraEnv) $variable) }}
   - {name: {{ $variable }}, value: {{ quote $value }}}

@@ -1,4 +1,4 @@
-{{/* Rejects combinations of values that can't work. */}}
+{{/* Rejects combinations of values that can't work, or that would expose the data. */}}
 {{- define "sqlrep.validate" -}}
 {{- if and .Release.IsUpgrade (not .Values.upgradeWhileUnready) -}}
   {{- include "sqlrep.validate.quorum" . -}}
@@ -13,6 +13,9 @@
   {{- if and .users (not (or .nodeSecret .nodeTls)) -}}
     {{- fail "secrets.users requires secrets.nodeSecret or secrets.nodeTls" -}}
   {{- end -}}
+  {{- if not (or .users $.Values.allowUnauthenticated) -}}
+    {{- fail (include "sqlrep.missingSecrets" $) -}}
+  {{- end -}}
 {{- end -}}
 {{- range compact (list .Values.backup.url .Values.backup.restoreFrom) -}}
   {{- $isDirectory := or (hasPrefix "file:" .) (not (contains "://" .)) -}}
@@ -21,6 +24,32 @@
     {{- fail "a backup must be a URL of a store, or a path in /backup with backup.claimName" -}}
   {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/*
+The error for a release without users. The chart can't generate them, because a tool that only
+renders it would get new ones every time. The commands keep the secrets out of the process list.
+*/}}
+{{- define "sqlrep.missingSecrets" -}}
+{{- $secret := print (include "sqlrep.name" .) "-auth" -}}
+{{- $hasNodeTls := or .Values.secrets.nodeSecret .Values.secrets.nodeTls -}}
+without secrets.users, anyone who can reach the pods would have full access to the data.
+
+Create a Secret with an administrator and a key for the nodes:
+
+password=$(openssl rand -hex 16)
+kubectl create secret generic {{ $secret }} --namespace {{ .Release.Namespace }} --from-env-file=/dev/stdin << END
+secret=$(openssl rand -hex 32)
+username=admin
+password=$password
+users.json=[{"username": "admin", "password": "$password", "perms": ["all"]}, {"username": "*", "perms": ["ready"]}]
+END
+
+Then add: --set secrets.users={{ $secret }}{{ if not $hasNodeTls }},secrets.nodeSecret={{ $secret }}{{ end }}
+
+To run without authentication instead, add: --set allowUnauthenticated=true
+A release that already runs without Secrets needs that value to upgrade. To protect it afterwards,
+see docs/applications/kubernetes.md#protecting-an-open-release
 {{- end -}}
 
 {{/*
