@@ -60,8 +60,10 @@ def admin(release: Release) -> None:
 
 
 def move_in(release: Release) -> None:
-    release.install(app=PROGRAMS[release.name] | {"enabled": False})
+    release.install()
+    if PROGRAMS[release.name]["databases"][1:]:
+        release.sqlrep("settings", "databases=true")
     texts = load_existing_files(release.name, release.enter(f"{release.set}-0", "sqlrep"))
-    release.upgrade(app={"enabled": True})
+    release.upgrade(app=PROGRAMS[release.name])
     release.client().check_stored(texts)
     release.client().fill()

@@ -5,6 +5,7 @@ imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
 # Number of voters: 1, 3, 5 or 7. Before you lower it, see docs/applications/kubernetes.md.
+# If you change it before the cluster has formed, also delete the pods.
 replicas: 3
 # `page` or `statement`. It can't be changed after the installation.
 mode: page
@@ -81,20 +82,23 @@ secrets:
   users: ""
   # Credentials for the backup. Each key is both an environment variable, such as AWS_ACCESS_KEY_ID,
   # and a file in /etc/sqlrep/backup. Put a URL that contains a password in the key SQLREP_BACKUP.
+  # For a credentials file, put the variable with its path in extraEnv.
   backup: ""
   # Encrypts the backup with an identity file from age-keygen. Key: backup-key. Keep a copy.
   backupKey: ""
 
 backup:
-  # Destination of the continuous backup, such as s3://bucket/app.
+  # Destination of the continuous backup, such as s3://bucket/app. If it has another cluster's
+  # backup, a new cluster without restoreFrom stays unready. Set restoreFrom, and delete the pods.
+  # To keep more history, run `sqlrep settings backup_retention=168h`.
   url: ""
   # The backup that a new cluster starts from. With the same value as `url`, a cluster that has lost
-  # all its volumes restores itself.
+  # all its volumes restores itself. A directory must exist, even for the first installation.
   restoreFrom: ""
-  # An existing ReadWriteMany claim that all pods mount at /backup, for file:///backup/app.
+  # An existing ReadWriteMany claim that all pods mount at /backup, for file:///backup.
   claimName: ""
 
-# More flags for `sqlrep node`, such as --backup-retention=168h. They are passed literally. With
+# More flags for `sqlrep node`, such as --backup-interval=10s. They are passed literally. With
 # `app`, they override the chart's --mount-reads=lease and the library's --mount-begin=immediate.
 extraArgs: []
 # More environment variables, as NAME: "value".
@@ -116,6 +120,7 @@ podSecurityContext:
 # Overrides for the node's container, which has a read-only root and no capabilities.
 securityContext: {}
 # Lets only the release's own pods reach the Raft port. The HTTP and application ports stay open.
+# Another port needs a NetworkPolicy of your own. Not every network enforces policies.
 networkPolicy: false
 
 # `required` runs each node on a different machine. `preferred` lets nodes share a machine.

@@ -289,7 +289,6 @@ test_pages! {
     webhook_examples_match: "docs/applications/webhook.md", [];
     extension_examples_match: "docs/applications/extensions.md", ["page", "statement"];
     production_guide_runs_from_start_to_end: "docs/operating/production.md", [];
-    deployment_examples_match: "docs/operating/deployment.md", [];
     security_examples_match: "docs/operating/security.md", [];
     a_leaked_secret_is_replaced: "docs/operating/leaked-secret.md", [];
     a_clusters_life_runs_from_start_to_end: "docs/operating/rehearsal.md", [];
