@@ -19,8 +19,8 @@ app: {}
   # # The files that the application opens. The first is the database `default`, and must stay
   # # first. Each other one is the database with its file name, and is created if it is missing.
   # # Their directories, /tmp and /opt/sqlrep are replaced with empty ones. If volumeMounts has a
-  # # volume exactly at a database's directory, that volume stays, and gets only a link. All pods may
-  # # share it. With FUSE, a database that exists there moves into the cluster.
+  # # volume exactly at a database's directory, that volume stays, and gets only a link. All pods
+  # # may share it. With FUSE, a database that exists there moves into the cluster.
   # databases: [/data/notes.db]
   # # The Service NAME-app has this port. The application must listen on all addresses. sqlrep uses
   # # 4001, 4002 and 4080.
@@ -59,9 +59,9 @@ resources:
   requests:
     cpu: 500m
 
-# true runs the nodes without the required Secrets below. Anyone who can reach the pods then has full
-# access to the data. The nodes still reject host names other than those of the chart's Services, so
-# list all names that your clients use in SQLREP_HTTP_ALLOW_HOST in extraEnv if you add one.
+# true runs the nodes without the required Secrets below. Anyone who can reach the pods then has
+# full access to the data. The nodes still reject unknown host names, such as an Ingress's. To allow
+# one, set SQLREP_HTTP_ALLOW_HOST in extraEnv, which replaces the chart's list of NAME.NAMESPACE.
 allowUnauthenticated: false
 
 # Names of existing Secrets in the release's namespace. One Secret can serve several purposes. The
