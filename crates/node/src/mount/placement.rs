@@ -4,6 +4,9 @@
 //!
 //! Time is counted in checks, which are a second apart. Followers make them too, so that a new
 //! leader knows how busy its own singletons were, and which nodes have lost the leadership.
+//!
+//! After a manual transfer, the settings list the generations on other nodes as *overruled*, so
+//! that no later leader undoes the transfer.
 
 use crate::peer::Peers;
 use crate::settings::{SharedSettings, StoredSettings};

@@ -1,5 +1,15 @@
 //! The supervisors that the leader has heard from, and the order in which they take over. Safety
 //! doesn't depend on it.
+//!
+//! A *watch* enters a supervisor with its age and its program's address, and returns the active
+//! instance. It never grants the lease, so it can be abandoned at any time. An active supervisor
+//! with an address watches too, which tells a new leader that address.
+//!
+//! - When a name is free, it is the turn of the standby that started last, so a rollout doesn't
+//!   return to the old version. Ages are durations, so no wall clocks are compared.
+//! - That standby may be dead. The next one's turn comes after 1 s, and everybody's within 2 s.
+//! - A new leader hears of the standbys in any order. One that is new to the leader therefore waits
+//!   for [`ROLL_CALL`], unless it has just started.
 
 use crate::peer::Watcher;
 use sqlrep_core::WriteError;

@@ -1,5 +1,8 @@
 //! Serves the supervisors of singletons on this node's machine, and keeps earlier libraries, whose
 //! commits carry no generation, apart from them.
+//!
+//! A node can't tell which processes belong to a program, especially across containers. It
+//! therefore admits either a singleton or earlier libraries, whichever comes first.
 
 use super::leases::within_call;
 use super::unavailable;
