@@ -5,6 +5,11 @@ The mount is on the leader of three local nodes with read leases, and has both o
 databases. Of the requests, 60% get a record, 20% list 20 records, 10% create one and 10% update
 one. PocketBase keeps its defaults, so it logs each request and doesn't sync a plain file's commits.
 The nodes report that the database `aux` is missing until its file has moved in.
+
+The script needs FUSE, and a binary of PocketBase:
+
+  CGO_ENABLED=0 GOBIN=$PWD/target go install github.com/pocketbase/pocketbase/examples/base@v0.36.8
+  tests/apps/pocketbase.py target/release/sqlrep target/base
 """
 
 import argparse

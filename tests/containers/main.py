@@ -1,7 +1,15 @@
 #!/usr/bin/env python3
-"""Tests the chart and the Compose files with real applications. See docs/internals/testing.md.
+"""Tests the chart and the Compose files with real applications.
 
 The suite drains and kills machines, so give it a cluster that exists only for this purpose.
+
+`with-kind` creates one. The machines need the host's clock and a default storage class. Some steps
+have time limits, so use an idle host.
+
+PocketBase runs through FUSE and Isso with the library, while a client writes five times per second
+through the Service. No step may lose an acknowledged write. A successor must start within 3 s after
+a drain, and within 20 s after a kill or a partition. A failure prints the pods' logs and events,
+and leaves the installation for the next run.
 """
 
 import argparse

@@ -3,6 +3,8 @@
 
 Another client reads and writes on the other follower. The run fails if a statement fails, a row
 differs from the source, a write is lost or doubled, or a node exceeds --memory.
+
+It needs FUSE, and up to 35 times the database's size in TMPDIR.
 """
 
 import argparse

@@ -2,6 +2,8 @@
 """Measures the operations whose cost depends on the size of the database, while a client writes.
 
 Fails if an operation fails, a write is lost or doubled, or a node exceeds --memory.
+
+It needs nine times the database's size in TMPDIR.
 """
 
 import argparse

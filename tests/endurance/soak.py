@@ -4,6 +4,9 @@
 The nodes have small limits, their disks pause, and slow clients download from a singleton. Fails on
 any problem, election, failed request or unexpected warning, if memory keeps growing, or if the feed
 or a restored cluster differs from what the clients committed.
+
+A run of 20 minutes or more also fails if a limit was never reached. The script needs cc, a
+dynamically linked binary, and weed or micromamba.
 """
 
 import argparse

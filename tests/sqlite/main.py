@@ -2,6 +2,9 @@
 
 By default, it runs the files that library.toml and fuse.toml list, and mptest, each with the
 library and with FUSE. Each file gets an empty cluster. A TMPDIR in memory makes the run faster.
+
+The lists belong to SQLite 3.40.1, so the suite fails if the distribution has another version. They
+explain only the listed files, so review the other differences that --all reports.
 """
 
 import argparse

@@ -1,4 +1,11 @@
 //! `cargo xtask cross`: tests other targets on x86-64 Linux, as far as that is possible for each.
+//!
+//! - `cross-static` runs programs on glibc and on musl under `sqlrep run`, the smoke test, and the
+//!   quick end-to-end tests.
+//! - `cross-arm` lets a node under qemu-user join two x86-64 nodes, lead, be killed and restore
+//!   their backup. The writes store floats, dates and FTS5 ranks, and the checksums must agree
+//!   without a repair.
+//! - `cross-check` type-checks macOS and FreeBSD, without the C code.
 
 use crate::cargo::{cargo, package_directory};
 use crate::targets::{TARGETS, Target, Test};

@@ -3,6 +3,10 @@
 //! Every target has an archive, and a target with glibc also has a Debian package. Both contain the
 //! same tree, which the archive unpacks below `/usr/local` and the Debian package below `/usr`. The
 //! task needs the tools of `.ci/install dist`.
+//!
+//! The tree has the binary, `libsqlrep.so` for glibc, the systemd units, completions, man pages and
+//! the manual. A binary that `--program` supplies must be built with `SQLREP_PORTABLE_LIBRARY=1`,
+//! which needs the processor's Rust targets for glibc and musl, and `target/zig/bin` on the `PATH`.
 
 mod linkage;
 

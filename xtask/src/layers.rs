@@ -1,4 +1,15 @@
 //! Checks the layering of crates: a crate may depend only on crates on lower levels.
+//!
+//! Levels can't express what a crate must leave to others, which each crate's own documentation
+//! states. In particular:
+//!
+//! - `core`, `replica` and the client protocols don't know the replication mode.
+//! - `store`, `vfs`, `sql`, `script`, `backup`, `fuse` and `extension` know nothing of Raft.
+//! - `core`, `store` and `wal-sm` don't parse SQL, and `statement-sm` doesn't access pages.
+//! - `core`, `hrana` and `access` know no endpoints, and `file-format` and `pages-wire` do no I/O.
+//! - `transport-tcp` doesn't retry, and `alter` neither authorizes nor limits.
+//! - Only `cli` knows flags, log setup and exit codes, and it has no server logic.
+//! - The API of `sqlrep` has no types of the other crates.
 
 use crate::tree::Tree;
 

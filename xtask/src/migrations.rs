@@ -7,6 +7,10 @@
 //!
 //! The clusters have default settings, and the tools connect to a follower. Requires python3, npm,
 //! go, curl and FUSE. Only Go's build cache is kept, in the target directory.
+//!
+//! Each tool rebuilds two parent tables whose children have CASCADE, SET NULL and NO ACTION, in
+//! both modes and on mounts. The schema and every row must be equal, apart from the tools'
+//! timestamps.
 
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::{Client, PendingBuild, javascript, python_tools};

@@ -1,5 +1,5 @@
 //! Checks the layering within a crate: a top-level module may use only modules on lower levels, and
-//! no files import each other. docs/internals/code-layout.md explains them. Tests are exempt.
+//! no files import each other. Tests are exempt.
 
 mod imports;
 

@@ -1,4 +1,6 @@
 //! The handle with which an operator or a client cancels one write.
+//!
+//! A cancellation never reaches a proposed entry, so it can't make nodes differ.
 
 use crate::WriteError;
 use std::pin::pin;

@@ -29,6 +29,21 @@
 //! 2. A failed write was either rejected or has an unknown outcome, and [`WriteError`] says which.
 //! 3. Idempotency keys are replicated state, so a retry under another leader has no second effect.
 //! 4. The log is never purged beyond the state machine's durable position.
+//!
+//! # Modules
+//!
+//! Each private directory owns the state that it modifies, and uses only directories that follow it
+//! in this table. `cargo xtask tidy` checks that.
+//!
+//! | module | responsibility |
+//! | --- | --- |
+//! | `member` | the public handle, and the requests of other members |
+//! | `cluster`, `divergence` | bootstrap and membership; finding and repairing a diverged node |
+//! | `write` | the write path, and locking transactions |
+//! | `read` | consistency levels and read leases |
+//! | `peers` | calls between members |
+//! | `raft` | the wrapper around openraft |
+//! | `state` | applied, in-flight and durable entries, idempotency keys, and trust in the state |
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]

@@ -25,6 +25,13 @@
 //! slow sync just as they do in production. Time comes from a [`Timer`] that the simulation
 //! supplies, such as a paused tokio clock. Each call of [`Clock::now`] advances it by at least a
 //! microsecond.
+//!
+//! # What a simulation controls
+//!
+//! A node gets time, randomness and threads only from this crate and from its tokio runtime, and
+//! opens the files of its data directory only through `sqlrep-disk`. The exceptions need a real
+//! path: SQLite's checks of a scratch copy or a damaged page, loadable extensions, and the files
+//! with which `sqlrep-server` downloads or takes over initial data.
 #![forbid(unsafe_code)]
 
 mod actor;

@@ -1,4 +1,7 @@
 //! One transaction's reads from the node's database file.
+//!
+//! A page is looked up in the process's cache, then in that file, then in the shared cache, and
+//! only then requested from the node.
 
 use std::time::{Duration, Instant};
 

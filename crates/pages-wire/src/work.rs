@@ -3,6 +3,10 @@
 //! A node closes a connection at a request that it doesn't know, and the transaction would lose the
 //! writer. So a client first looks for [`STATUS_LINE`] in the node's status, on the same
 //! connection. Unlike a new greeting, that costs short transactions nothing on any release.
+//!
+//! A client that has the writer reports at most once a second that it is accessing pages. It does
+//! so from within SQLite's own calls, so an idle or frozen client reports nothing. The node then
+//! postpones the time limit, or responds that another commit has outdated the transaction.
 
 use std::time::Duration;
 

@@ -5,6 +5,11 @@
 //! [`ServerOptions::register`](crate::ServerOptions::register). The server binds its address,
 //! advertises the address to the other members, gives the protocol its part of the memory limit,
 //! and stops the protocol at the right point of a graceful shutdown.
+//!
+//! A protocol has its own crate, which depends only on the traits of `sqlrep_service` and can be
+//! tested with their mock. `sqlrep_connection::Connection` provides an emulated SQLite connection.
+//! The adapter of a built-in protocol belongs in this crate, as `dqlite.rs` does, and
+//! `commands/node` in `sqlrep-cli` declares its address flags and registers it.
 
 use sqlrep_access::{Tls, Users};
 use sqlrep_service::{Admin, Database, Listener};

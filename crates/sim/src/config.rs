@@ -1,4 +1,8 @@
 //! The configuration that a seed selects.
+//!
+//! Odd seeds use page mode, and those that end in 8 or 9 load SQLite files. A file replaces all
+//! tables, so those seeds run no other clients. Four seeds in five have such small limits that they
+//! keep purging the log and expiring backup files.
 
 use crate::check::feed::FeedConfig;
 use crate::random::Random;

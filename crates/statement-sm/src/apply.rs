@@ -17,6 +17,11 @@
 //! and a retry could produce different bytes than on the other nodes. All further attempts then
 //! fail until a restart or a snapshot install resumes from a reset point, and `core` takes the node
 //! out of service.
+//!
+//! # Determinism
+//!
+//! Applying an entry never depends on the host's clock, randomness, limits or scheduling, nor on
+//! the iteration order of a hash map.
 
 use crate::StatementError;
 use crate::batch::Batch;

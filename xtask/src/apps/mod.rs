@@ -8,6 +8,9 @@
 //! `--django-suite` runs Django's own tests instead, and `--measure` measures a Django page. The
 //! packages are installed in a temporary directory. `--packages` tests published bindings and
 //! applications instead, also through `sqlrep mount`.
+//!
+//! Of the parts of `--packages`, `bank` runs several builds of SQLite through FUSE while nodes and
+//! daemons are killed, and `differential` compares the same builds with a plain database.
 
 mod copies;
 mod django;

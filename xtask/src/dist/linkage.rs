@@ -23,7 +23,7 @@ impl Linkage {
         match self.find_problem(&listing) {
             None => Ok(()),
             Some(problem) => Err(format!(
-                "{} {problem}; build the binary for this target as in docs/internals/packaging.md",
+                "{} {problem}; build it for this target as in docs/internals/testing.md#packages",
                 file.display()
             )),
         }

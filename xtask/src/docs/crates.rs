@@ -39,7 +39,7 @@ const ENTRY_POINTS: &str = "
 | A setting of the whole cluster | `crates/node/src/settings` |
 | An end-to-end test | See [the tests](../tests/README.md). |
 
-[Code layout](../docs/internals/code-layout.md) describes the modules of the larger crates.
+[Architecture](../ARCHITECTURE.md) explains how the crates work together.
 ";
 
 const AREAS: [(&str, &str); 9] = [

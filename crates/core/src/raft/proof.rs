@@ -9,6 +9,8 @@
 //!   the stamp and the term of its own request.
 //! - Invariant 2: a response is recorded before openraft sees it, so whenever openraft is right,
 //!   this record agrees without a wait.
+//!
+//! The record of a removed member stays until the term ends.
 
 use crate::state::LeaseClock;
 use crate::{NodeId, Term};

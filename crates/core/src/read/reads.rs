@@ -1,4 +1,15 @@
 //! Read permits: the conditions that a read waits for at each consistency level.
+//!
+//! | level | the read waits for |
+//! | --- | --- |
+//! | `none` | nothing, unless it names a maximum age or a minimum log index |
+//! | `weak` | the leader's lease, which is checked before and after the read |
+//! | `linearizable` | a read index from the leader, and the local entries up to that index |
+//! | `strong` | a barrier entry that the leader commits |
+//! | `auto` | as `none` on a read replica, and as `weak` on a voter |
+//!
+//! Only `weak`, read leases and a maximum age depend on a clock. A read waits for the store's own
+//! applied index, never for Raft's (safety rule 16: repair below Raft).
 
 use crate::deadline::after;
 use crate::peers::Peers;

@@ -6,6 +6,10 @@
 //!
 //! Invariant: the outcome of a change depends only on the log.
 //!
+//! A request carries a *binding*: the database's ID, and the entry that gave the database its name.
+//! A node with an outdated catalog therefore can't reach a database under a name that it has lost.
+//! An unknown name never means the default database.
+//!
 //! The users follow the rows up to the end of the table, each as a name and a record. If there are
 //! users, the number of rows is present even if it is 0.
 

@@ -10,6 +10,9 @@
 //! - Only the write that completes a commit frame commits, and it returns the cluster's outcome.
 //! - Every commit names the state that SQLite has read, so safety never depends on the writer.
 //! - A request that isn't understood fails.
+//!
+//! After each write transaction, the index is compared with the committed frames, so that a commit
+//! that wasn't recognized can't go unnoticed.
 
 mod files;
 mod line;

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The ID is replicated and opaque to earlier releases, so every member knows the ancestry, even in
-//! a mixed-version cluster and after all original nodes have been replaced.
+//! a mixed-version cluster and after all original nodes have been replaced. A cluster recognizes
+//! its last 127 ancestors.
 
 use sqlrep_core::ClusterId;
 

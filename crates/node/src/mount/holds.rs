@@ -9,6 +9,9 @@
 //!
 //! Each call has its own task, so a Release can overtake the call that starts its hold. The leader
 //! remembers such a Release, and that hold never starts.
+//!
+//! A hold is a locking transaction that runs no SQL. Its changes stay in the client until COMMIT,
+//! so a node whose hold has ended obtains a new one and still tries to commit.
 
 use super::GRACE;
 use super::fence::Fence;

@@ -1,5 +1,7 @@
 //! Makes a new leader keep the writer free for the transaction that had it, but only if there is
 //! one.
+//!
+//! The wait ends early once all members have reported that they had no writer.
 
 use super::stopped;
 use crate::machine::Member;

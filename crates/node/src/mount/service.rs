@@ -1,4 +1,10 @@
 //! Starts and stops the service of a socket, and accepts its connections.
+//!
+//! A service belongs to one binding of a database. It stops when that binding ends or a snapshot
+//! replaces the store, and the server then starts another.
+//!
+//! Connections aren't served on Raft's thread. That would make a single writer about a quarter
+//! faster, but a slow read of a page could then delay heartbeats.
 
 use super::connection::Connection;
 use super::frames::{Frames, Stream};

@@ -1,4 +1,8 @@
 //! Creates the components of a node, and gives each of them the others that it uses.
+//!
+//! Each feature is a struct that owns its state, and never refers back to the service that owns it.
+//! Two handles are widely shared: `Peers` leads to Raft and the other members, and `Storage` to the
+//! local copy of the database. `xtask/src/modules.rs` lists the levels of the modules.
 
 use super::open::Opened;
 use crate::activity::Tracker;

@@ -1,6 +1,6 @@
 //! Implements the traits of `sqlrep_service` and serves other members, by delegating to the
 //! features. [`DatabaseService`] owns the features of one database, and [`NodeService`] owns those
-//! that a node has once.
+//! that a node has once. Of those, [`Extras`] has the mounts, backups, change feed and mirrors.
 
 mod activity;
 mod admin;

@@ -3,6 +3,9 @@
 //! Every restored file must be intact and have the checksum of a state that the cluster committed.
 //! Its journal goes into the history, where [`journal`](super::journal) checks it for writes that
 //! were acknowledged with `durable=backup`.
+//!
+//! After the object store has lost or damaged a file, a restore may fail or lack acknowledged
+//! writes, but it must still never return a state that wasn't committed.
 
 use crate::bucket::Bucket;
 use crate::client::journal::SELECT;

@@ -1,8 +1,14 @@
-//! The errors that sqlrep may return where SQLite doesn't. `docs/internals/testing.md` lists them
-//! too.
+//! The errors that sqlrep may return where SQLite doesn't.
 //!
 //! A statement that fails with such an error is not run on the oracle, so the rest of the script
 //! verifies that it had no effect.
+//!
+//! A write that fails to compile, has nothing to do or changes only TEMP objects may be treated as
+//! a write before it is compiled. It then waits for the writer, and `query_only` rejects it.
+//!
+//! sqlrep is more permissive in two cases that follow an error. A BEGIN IMMEDIATE that fails inside
+//! a transaction doesn't take the write lock, and the final ROLLBACK of an atomic batch succeeds
+//! even if `OR ROLLBACK` has already ended the transaction.
 
 use super::oracle::Oracle;
 use super::schedule::Phase;

@@ -9,6 +9,10 @@
 //! ```
 //!
 //! `SQLREP_TEST_SCRIPTS=100..200` selects the seeds.
+//!
+//! One thread runs all steps with a busy timeout near zero, so a second writer fails on both sides.
+//! A transaction that doesn't begin with a write is optimistic, and reports a conflict only at
+//! COMMIT. The test therefore lets it write only while no other connection does.
 
 mod compare;
 mod dqlite;
