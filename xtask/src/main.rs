@@ -2,8 +2,8 @@
 //!
 //! `tidy` checks what the compiler and clippy cannot: the layering of crates and modules, public
 //! signatures, source conventions, line width, the tests of the safety rules, paths and flags in
-//! the documentation, planted bugs and licenses. It reads files, `cargo metadata` and the binary's
-//! help, and changes nothing.
+//! the documentation, its size, planted bugs and licenses. It reads files, `cargo metadata` and the
+//! binary's help, and changes nothing.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::print_stdout,
@@ -184,6 +184,7 @@ fn run(words: &[&str]) -> ExitCode {
 /// Runs every check and prints the problems that each one found.
 fn tidy() -> ExitCode {
     let tree = Tree::read();
+    let size = docs::Size::of(&tree);
     let checks = [
         ("layers", layers::check(&tree)),
         ("features", features::check(&tree)),
@@ -195,6 +196,7 @@ fn tidy() -> ExitCode {
         ("width", width::check(&tree)),
         ("rules", rules::check(&tree)),
         ("docs", docs::check(&tree)),
+        ("size", size.check()),
         ("planted", planted::check(&tree)),
         ("licences", licences::check(&tree)),
     ];
@@ -212,6 +214,7 @@ fn tidy() -> ExitCode {
         }
         found += problems.len();
     }
+    println!("{}", size.describe());
     if found == 0 {
         ExitCode::SUCCESS
     } else {

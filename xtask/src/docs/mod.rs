@@ -4,11 +4,17 @@ mod book;
 mod charts;
 mod crates;
 mod links;
+mod size;
+
+pub(crate) use size::Size;
 
 use crate::task::{TaskResult, exit_code};
-use crate::tree::Tree;
+use crate::tree::{SourceFile, Tree};
 use std::fs;
 use std::process::ExitCode;
+
+/// The directory of the pages for contributors. All other pages in `docs` are the users' manual.
+const CONTRIBUTORS_DIRECTORY: &str = "docs/internals/";
 
 /// The tests that run `console` blocks.
 const EXAMPLE_TESTS: &str = "tests/tests/cluster/manual.rs";
@@ -24,6 +30,12 @@ const REQUIRED_DOCUMENTS: [&str; 5] = [
     "docs/internals/safety-rules.md",
     "docs/internals/decisions/0001-openraft-alpha.md",
 ];
+
+/// Returns the pages of the manual and those for contributors.
+fn pages(tree: &Tree) -> impl Iterator<Item = &SourceFile> {
+    let is_page = |file: &&SourceFile| file.path.starts_with("docs/") && file.path.ends_with(".md");
+    tree.files.iter().filter(is_page)
+}
 
 /// Returns the paths and contents of the generated files.
 fn generated(tree: &Tree) -> TaskResult<Vec<(String, String)>> {
@@ -92,6 +104,19 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns a project with these files. The check of links reads the tests too, so `@` in a path
+    /// or a text stands for the manual's directory.
+    pub(super) fn tree(files: &[(&str, &str)]) -> Tree {
+        let file = |(path, text): &(&str, &str)| SourceFile {
+            path: path.replace('@', "docs"),
+            text: text.replace('@', "docs"),
+        };
+        Tree {
+            root: ".".into(),
+            files: files.iter().map(file).collect(),
+        }
+    }
 
     #[test]
     fn only_paths_in_backticks_are_checked() {
