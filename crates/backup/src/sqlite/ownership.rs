@@ -2,9 +2,10 @@
 //! [`succession`](crate::succession).
 //!
 //! The owner is the writer whose id is in the newest file. It may store anything, including an
-//! older copy of its database. A database that has neither a writer id nor a recorded restore may
-//! be that of an owner that has lost its directory. It counts as the owner's, unless it is a copy
-//! of a state in the backup, finds the owner running, or the owner is a cluster.
+//! older copy of its database. A database that has neither a writer id nor a recorded restore must
+//! be a copy of the backup's newest state, or descend from it. Otherwise it may be the empty
+//! database of a replacement machine, and needs a takeover. Only a backup without a writer id, such
+//! as Litestream's, is continued by any database.
 
 use super::capture::{self, Capture};
 use super::files::Version;
@@ -255,17 +256,6 @@ impl Run {
                 // Litestream or an earlier release may have replicated this same database.
                 None if owner_id(last).is_none() => {}
                 None if is_resumed => writer = checksum::writer(last),
-                // A standalone database can't be the owner of a cluster's backup.
-                None if writer.is_none() && checksum::writer(last).is_some() => {
-                    tracing::warn!(
-                        path = %self.path.display(),
-                        "a database of unknown origin becomes the newest state of the backup; \
-                         restore the previous state with --txid={} before it expires if this \
-                         database is outdated",
-                        last.max
-                    );
-                    writer = checksum::writer(last);
-                }
                 None => return Err(self.rejection(last, Rejection::Unrelated)),
             }
         }

@@ -373,20 +373,17 @@ fn only_the_owner_replicates_an_older_restored_state() {
 }
 
 #[test]
-fn an_unmarked_copy_names_the_state_that_it_replaces() {
-    let (site, mut owner) = Site::with_owner(Method::Standalone);
-    owner.stop(0);
-    let (backup, copy) = (site.backup(), site.directory.path().join("copy.db"));
-    insert(&copy, 2);
-    let log = sqlrep(&["replicate", "-once", text(&copy), text(&backup)], "").err;
-    let txid = log.split(' ').find(|word| word.starts_with("--txid="));
-    let (_directory, previous) = restore(&backup, &[txid.expect(&log)]);
-    assert_eq!(rows(&previous).unwrap(), "1");
+fn an_unrelated_database_needs_a_takeover_to_replace_a_standalone_backup() {
+    check_unrelated_database(Method::Standalone);
 }
 
 #[test]
-fn an_unmarked_database_needs_a_takeover_to_replace_the_backup_of_a_cluster() {
-    let (site, mut owner) = Site::with_owner(Method::Continuous);
+fn an_unrelated_database_needs_a_takeover_to_replace_the_backup_of_a_cluster() {
+    check_unrelated_database(Method::Continuous);
+}
+
+fn check_unrelated_database(method: Method) {
+    let (site, mut owner) = Site::with_owner(method);
     owner.stop(0);
     let (backup, other) = (site.backup(), site.directory.path().join("other.db"));
     insert(&other, 9);
