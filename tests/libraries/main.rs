@@ -54,6 +54,7 @@ fn survives<S: Store>() {
     }
     let data = tempfile::tempdir().unwrap();
     let backup = data.path().join("backup");
+    std::fs::create_dir(&backup).unwrap();
     let addresses = sqlrep_launcher::free_addresses(3).unwrap();
     let start = |cluster: &Path, node: usize| {
         let directory = cluster.join(node.to_string());

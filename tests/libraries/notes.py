@@ -43,6 +43,7 @@ def call(address: str, text: str | None = None) -> object:
 @contextlib.contextmanager
 def start(data: Path, http: list[str], raft: list[str]) -> Iterator[list[subprocess.Popen[bytes]]]:
     processes = []
+    (data / "backup").mkdir(exist_ok=True)
     try:
         for node in range(3):
             arguments = [f"nodes/{node}", http[node], raft[node], ",".join(raft), "backup"]

@@ -107,6 +107,7 @@ const SERVER: Layout = Layout {
     levels: &[
         ("auto_backup", 1),
         ("options", 2),
+        ("backup_guard", 3),
         ("maintenance", 3),
         ("rqlite_data", 3),
         ("succession", 3),

@@ -115,12 +115,12 @@ pub use sqlite::{
 pub use sqlite::{record_empty_restore, record_restore};
 pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
 pub use stamp::{Stamp, newest_stamp, stamp_at};
-#[doc(hidden)]
-pub use store::create_temp_file;
 pub use store::listing::list_files;
 #[doc(hidden)]
 pub use store::listing::list_uploads;
 pub use store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
+#[doc(hidden)]
+pub use store::{ExistingOnly, create_temp_file, require_directory};
 #[doc(hidden)]
 pub use succession::{Rejection, RestoreFile, RestoreRecord};
 pub use verify::{VerifyError, read_back};

@@ -22,6 +22,7 @@
 #![forbid(unsafe_code)]
 
 mod auto_backup;
+mod backup_guard;
 mod dqlite;
 mod error;
 mod join_auth;

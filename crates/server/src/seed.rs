@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use sqlrep_backup::configuration::Configuration;
 use sqlrep_backup::databases::Manifest;
 use sqlrep_backup::{
-    BackupError, BackupKey, Goal, Owner, Plan, Provenance, Restored, Store, create_temp_file,
-    decrypt_if_encrypted, is_encrypted,
+    BackupError, BackupKey, ExistingOnly, Goal, Owner, Plan, Provenance, Restored, Store,
+    create_temp_file, decrypt_if_encrypted, is_encrypted,
 };
 use sqlrep_core::ClusterId;
 use sqlrep_node::Node;
@@ -258,6 +258,20 @@ impl Source for SeedSource<'_> {
             _ => false,
         };
         Ok(is_missing || find_owner(self.seed).await? == Some(cluster))
+    }
+}
+
+/// Keeps the node's backup from creating the directory that the node restores from. A mistyped path
+/// or an unmounted volume would otherwise pass for an empty backup at the next start.
+pub(crate) fn protect_source(options: &mut ServerOptions) {
+    if let (
+        Some(Seed::Backup {
+            may_be_empty: true, ..
+        }),
+        Some(backup),
+    ) = (&options.seed, &mut options.node.backup)
+    {
+        backup.store = ExistingOnly::wrap(backup.store.clone());
     }
 }
 

@@ -3,7 +3,9 @@
 use crate::succession::RestoredBackup;
 use sqlrep_backup::databases::find_incomplete;
 use sqlrep_backup::salvage::{ADVICE, is_loss, restore_last_intact};
-use sqlrep_backup::{BackupError, Goal, Plan, Restored, Store, list_files, restore_goal};
+use sqlrep_backup::{
+    BackupError, Goal, Plan, Restored, Store, list_files, require_directory, restore_goal,
+};
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ pub(crate) async fn restore_default(
 ) -> Result<Option<(Restored, RestoredBackup)>, BackupError> {
     let plan = match Plan::find(&store, Goal::Newest).await {
         Err(BackupError::Empty { place }) if may_be_empty => {
+            require_directory(&*store).await?;
             tracing::warn!(%place, "there is no backup yet; starting with an empty database");
             return Ok(None);
         }

@@ -19,7 +19,9 @@ use crate::options::{HTTP, LEAVE_TIMEOUT, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
-use crate::{maintenance, rqlite_data, seed, seed_configuration, succession, systemd, webhook};
+use crate::{
+    backup_guard, maintenance, rqlite_data, seed, seed_configuration, succession, systemd, webhook,
+};
 use futures_util::future::{OptionFuture, join_all};
 use sqlrep_http_api::Api;
 use sqlrep_node::{Mode, Node, NodeError};
@@ -228,6 +230,7 @@ async fn serve<E: From<ServerError>>(
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
+    seed::protect_source(&mut options);
     let mut canceled = options.cancels_start.take();
     let start = async {
         seed_configuration::adopt_fixed_settings(&mut options).await;
@@ -246,6 +249,7 @@ async fn serve<E: From<ServerError>>(
     let is_loading = options.seed.is_some() || import.is_some();
     node.initial_data()
         .hold_clients(is_loading || !options.mounts.is_empty());
+    let mut guard = Box::pin(backup_guard::start(node.initial_data(), &options));
     let alarm = node.panic_alarm().clone();
     let mut server = alarm.enter(|| Server::start(node, sockets, &mut options, clients));
     let node = &server.node;
@@ -264,13 +268,14 @@ async fn serve<E: From<ServerError>>(
     let loaded = tokio::select! {
         loaded = Box::pin(load) => Some(loaded),
         never = &mut notify => match never {},
+        never = &mut guard => match never {},
         () = wait_for_signal(&mut signals) => None,
         () = wait_for_drop(&mut canceled) => None,
         failure = node.failed() => return Err(ServerError::Failure(failure).into()),
     };
     let mode = mode_to_adopt(node, &options).filter(|_| loaded.is_some());
     if mode.is_some() || !matches!(loaded, Some(Ok(()))) {
-        drop(notify);
+        drop((notify, guard));
         let stopped = Box::pin(server.shut_down(false, &options)).await;
         let reset = mode.map(|mode| Err(reset_for(mode, &options)));
         return Ok(reset.or(loaded).unwrap_or(stopped)?);
@@ -284,6 +289,7 @@ async fn serve<E: From<ServerError>>(
     let result = tokio::select! {
         result = application(&server) => result,
         never = notify => match never {},
+        never = guard => match never {},
         () = wait_for_signal(&mut signals) => Ok(()),
         () = Box::pin(server.run_scheduled_tasks(&options)) => Ok(()),
         error = Box::pin(mounts.watch(node, &options)) => Err(error.into()),

@@ -229,14 +229,25 @@ impl Builder {
     /// Backs up the cluster continuously to a URL such as `s3://bucket/path`, or to a directory
     /// that all nodes share, like `sqlrep node --backup`. Every node needs the same destination.
     /// Credentials come from the same environment variables as for that command.
+    ///
+    /// While the cluster is empty, statements fail if the destination can't be read or holds
+    /// another cluster's backup. The cluster setting `backup_retention` is 24 hours by default.
     pub fn backup(mut self, url: impl Into<String>) -> Self {
         self.data.backup = Some(url.into());
         self
     }
 
+    /// Allows the cluster to replace the backup of `owner` at its destination, like
+    /// `sqlrep node --backup-takeover`. The error that rejects the cluster shows the value.
+    pub fn backup_takeover(mut self, owner: impl Into<String>) -> Self {
+        self.data.backup_takeover.push(owner.into());
+        self
+    }
+
     /// Gives a new cluster the newest state of a continuous backup. A cluster that has data ignores
     /// it. If `url` is also the [`backup`](Self::backup), it may still be empty, so the same code
-    /// serves the first start, a restart and a restore.
+    /// serves the first start, a restart and a restore. A directory must exist, however, and the
+    /// node never creates it.
     pub fn restore_from(mut self, url: impl Into<String>) -> Self {
         self.data.restore_from = Some(url.into());
         self

@@ -107,10 +107,16 @@ impl NodeThread {
             started.send(endpoints).ok();
         }
         let report_progress = async {
+            let initial_data = node.initial_data();
             // The caller handles a failure to join.
             while node.entered().await.is_ok() {
                 backend.stage.send_modify(|now| *now = Ok(Stage::Joined));
-                if node.ready(READY_TIMEOUT).await.is_ok() {
+                let has_caught_up = tokio::select! {
+                    ready = node.ready(READY_TIMEOUT) => ready.is_ok(),
+                    // Statements then fail with the reason.
+                    () = initial_data.guarded() => true,
+                };
+                if has_caught_up {
                     backend.stage.send_modify(|now| *now = Ok(Stage::CaughtUp));
                     break;
                 }

@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::node::Node;
 use crate::node_thread::{Endpoints, NodeThread};
 use sqlrep_access::{Acceptor, Identity, Tls, Users};
-use sqlrep_backup::{BackupError, Destination};
+use sqlrep_backup::{BackupError, Destination, Owner};
 use sqlrep_env::{Env, Lock};
 use sqlrep_node::ContinuousBackup;
 use sqlrep_server::{Dqlite, Mount, NodeOptions, Protocol, Seed, ServerError, ServerOptions};
@@ -69,6 +69,7 @@ impl ClientOptions {
 pub(crate) struct DataOptions {
     pub(crate) mounts: Vec<PathBuf>,
     pub(crate) backup: Option<String>,
+    pub(crate) backup_takeover: Vec<String>,
     pub(crate) restore_from: Option<String>,
     pub(crate) init_from: Option<PathBuf>,
 }
@@ -89,11 +90,21 @@ impl DataOptions {
             let store = store.map_err(|error| Error::Node(format!("backup: {error}")))?;
             options.node.backup = Some(ContinuousBackup::new(store));
         }
+        options.node.backup_takeover = self.takeover()?;
         options.seed = self.seed()?;
         for path in self.mounts {
             options.mounts.push(prepare_mount(path)?);
         }
         Ok(())
+    }
+
+    fn takeover(&self) -> Result<Vec<Owner>> {
+        if self.backup.is_none() && !self.backup_takeover.is_empty() {
+            return Err(Error::node("backup_takeover requires backup"));
+        }
+        let owners = self.backup_takeover.iter().map(|owner| owner.parse());
+        let owners = owners.collect::<Result<_, BackupError>>();
+        owners.map_err(|error| Error::Node(format!("backup_takeover: {error}")))
     }
 
     fn seed(&self) -> Result<Option<Seed>> {

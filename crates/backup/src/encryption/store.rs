@@ -186,6 +186,10 @@ impl Store for EncryptedStore {
         self.inner.set_note(name, text).await
     }
 
+    async fn has_directory(&self) -> Result<bool, BackupError> {
+        self.inner.has_directory().await
+    }
+
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         self.inner.find_unsupported().await
     }

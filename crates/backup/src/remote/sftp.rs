@@ -344,6 +344,12 @@ impl Store for Sftp {
             .await
     }
 
+    async fn has_directory(&self) -> Result<bool, BackupError> {
+        let session = self.session().await?;
+        let exists = session.sftp.exists(&session.below(".")).await;
+        self.check(&session.directory, exists).await
+    }
+
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         if !self.subdirectory.is_empty() {
             return Ok(None);

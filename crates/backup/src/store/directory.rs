@@ -190,6 +190,15 @@ impl Store for DirectoryStore {
         .await
     }
 
+    async fn has_directory(&self) -> Result<bool, BackupError> {
+        self.blocking(|this| {
+            this.directory
+                .try_exists()
+                .map_err(store_error(&this.directory))
+        })
+        .await
+    }
+
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         let path = self.directory.join(GENERATIONS);
         self.blocking(move |_| {

@@ -137,6 +137,10 @@ impl Store for EitherLayout {
         self.usual.set_note(name, text).await
     }
 
+    async fn has_directory(&self) -> Result<bool, BackupError> {
+        self.usual.has_directory().await
+    }
+
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         self.usual.find_unsupported().await
     }

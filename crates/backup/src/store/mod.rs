@@ -4,6 +4,7 @@
 mod content;
 #[cfg(feature = "places")]
 mod directory;
+mod existing;
 pub(crate) mod file;
 #[cfg(feature = "places")]
 pub(crate) mod foreign;
@@ -16,6 +17,7 @@ pub(crate) mod temp_file;
 pub use content::{Content, ContentWriter};
 #[cfg(feature = "places")]
 pub(crate) use directory::DirectoryStore;
+pub use existing::{ExistingOnly, require_directory};
 pub use keyring::{KeyState, Keyring};
 #[cfg(feature = "places")]
 pub(crate) use layout::{EitherLayout, KeyLayout};
@@ -109,6 +111,13 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Fails if the destination can't be read.
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         Ok(None)
+    }
+
+    /// Returns false if this kind of store has directories, and its own is missing. A wrapper must
+    /// forward this method.
+    #[doc(hidden)]
+    async fn has_directory(&self) -> Result<bool, BackupError> {
+        Ok(true)
     }
 
     /// Returns the store at a relative `path` of this destination, without sending a request, or

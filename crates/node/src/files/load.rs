@@ -116,7 +116,7 @@ impl Loads {
         file: Box<dyn ByteStream>,
         options: LoadOptions,
     ) -> Result<(Loaded, Counters), FileError> {
-        self.gate.admit(WRITE_WAIT_MAX).await?;
+        self.gate.admit_load(WRITE_WAIT_MAX).await?;
         let loaded = Box::pin(self.load_upload(file, options, None)).await?;
         log_missing_parts(&self.member, &self.storage.replica, loaded.0.index).await;
         Ok(loaded)
@@ -257,8 +257,9 @@ impl Loads {
         let Some((request, statements)) = converted.await? else {
             return Ok(None);
         };
-        let result = match self.gate.admit_write(WriteOptions::default()).await {
-            Ok(options) => {
+        let result = match self.gate.admit_load(WRITE_WAIT_MAX).await {
+            Ok(_) => {
+                let options = WriteOptions::default();
                 let run = |request, cancellation| self.writes.write(request, options, cancellation);
                 let (result, is_canceled) = Box::pin(self.tracker.track_write(request, run)).await;
                 // Any other failure makes the script run again on a copy.

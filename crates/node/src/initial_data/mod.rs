@@ -15,6 +15,7 @@
 //! | `decision` | the next step of a node that has a source |
 //! | `handle` | the application's interface, which also controls the gate in `requests` |
 //! | `configuration` | restoring the settings and users of a backup |
+//! | `guard` | keeping an empty cluster from serving beside a backup |
 //! | `loader` | loading the data, or waiting for the node that does |
 //! | `watcher` | the genesis entry, and sources that are added or removed at a restart |
 //!
@@ -30,6 +31,7 @@
 
 mod configuration;
 mod decision;
+mod guard;
 mod handle;
 mod loader;
 mod state;

@@ -1,10 +1,12 @@
-//! Delays the requests of clients until the cluster has its initial data.
+//! Delays the requests of clients until the cluster has its initial data, and rejects them while
+//! an empty cluster would stand in for the data in a backup.
 
 use crate::machine::Member;
 use crate::settings::{Phase, StoredSettings};
 use crate::storage::Storage;
 use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{ReadBound, ReadError, ReadLevel, Role, WriteError};
+use sqlrep_env::Lock;
 use sqlrep_service::{FileError, SessionError, SessionOptions, WriteOptions};
 use sqlrep_sql::Begin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,14 +16,26 @@ use tokio::time::Instant;
 /// Interval at which a waiting request checks the gate.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Delay before a queued write is tried again on an empty cluster that may not serve.
+const BATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The beginning of the messages about an empty cluster that may not serve. A read replica
+/// recognizes it among the leader's problems, so it must not change.
+pub(crate) const EMPTY_CLUSTER: &str = "this cluster is empty, and serves no clients";
+
 /// The reason why a request wasn't admitted. The request had no effect, and can be retried.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Closed {
     /// Only the genesis entry shows whether another node has initial data.
     #[error("leader not found")]
     NoCluster,
     #[error("the cluster is waiting for its initial data")]
     Pending,
+    #[error("{EMPTY_CLUSTER} until it has inspected the destination of its backup")]
+    BackupUnchecked,
+    /// The message says what is at the destination, and begins with [`EMPTY_CLUSTER`].
+    #[error("{0}")]
+    BesideBackup(String),
     #[error("the node is stopping")]
     Stopped,
 }
@@ -33,9 +47,11 @@ macro_rules! from_closed {
             fn from(closed: Closed) -> Self {
                 match closed {
                     Closed::NoCluster => Self::NotLeader { leader: None },
-                    Closed::Pending => Self::Failed {
-                        what: closed.to_string(),
-                    },
+                    Closed::Pending | Closed::BackupUnchecked | Closed::BesideBackup(_) => {
+                        Self::Failed {
+                            what: closed.to_string(),
+                        }
+                    }
                     Closed::Stopped => Self::Stopped,
                 }
             }
@@ -51,7 +67,9 @@ impl From<Closed> for FileError {
         match closed {
             Closed::NoCluster => Self::NoLeader,
             Closed::Pending => Self::Busy,
-            Closed::Stopped => Self::Failed(closed.to_string()),
+            Closed::BackupUnchecked | Closed::BesideBackup(_) | Closed::Stopped => {
+                Self::Failed(closed.to_string())
+            }
         }
     }
 }
@@ -63,6 +81,8 @@ pub(crate) struct InitialDataGate {
     /// Whether the data directory belonged to a cluster at startup.
     pub(crate) was_member: bool,
     is_held: AtomicBool,
+    /// The reason why the cluster may not serve for as long as it is empty.
+    while_empty: Lock<Option<Closed>>,
     /// Set once the cluster has a database, after which requests skip the cluster settings.
     is_established: AtomicBool,
 }
@@ -74,6 +94,7 @@ impl InitialDataGate {
             storage,
             was_member,
             is_held: AtomicBool::new(false),
+            while_empty: Lock::default(),
             is_established: AtomicBool::new(false),
         }
     }
@@ -83,11 +104,21 @@ impl InitialDataGate {
         self.is_held.store(is_held, Ordering::Release);
     }
 
+    /// Sets why the cluster may not serve for as long as it is empty.
+    pub(crate) fn close_while_empty(&self, reason: Option<Closed>) {
+        *self.while_empty.lock() = reason;
+    }
+
     /// Fails if clients have to wait.
     pub(crate) fn check(&self) -> Result<(), Closed> {
         if self.is_held.load(Ordering::Acquire) {
             return Err(Closed::Pending);
         }
+        self.check_cluster()
+    }
+
+    /// Like [`check`](Self::check), but ignores this node's own hold.
+    pub(crate) fn check_cluster(&self) -> Result<(), Closed> {
         if self.is_established.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -102,20 +133,46 @@ impl InitialDataGate {
             return Err(Closed::Pending);
         }
         self.is_established.fetch_or(has_data, Ordering::AcqRel);
-        Ok(())
+        let Some(reason) = self.while_empty.lock().clone() else {
+            return Ok(());
+        };
+        let (named, _) = self.member.catalog().borrow().counts();
+        match has_data || named > 0 {
+            true => Ok(()),
+            false => Err(reason),
+        }
     }
 
     /// Waits until clients may use the database. Returns what is left of `wait_max`.
     pub(crate) async fn admit(&self, wait_max: Duration) -> Result<Duration, Closed> {
-        if self.check().is_ok() {
+        self.wait(wait_max, Self::check).await
+    }
+
+    /// Like [`admit`](Self::admit), for a load, which is a way to give an empty cluster its data.
+    pub(crate) async fn admit_load(&self, wait_max: Duration) -> Result<Duration, Closed> {
+        let check = |gate: &Self| match gate.check() {
+            Err(Closed::BackupUnchecked | Closed::BesideBackup(_)) => Ok(()),
+            other => other,
+        };
+        self.wait(wait_max, check).await
+    }
+
+    async fn wait(
+        &self,
+        wait_max: Duration,
+        check: fn(&Self) -> Result<(), Closed>,
+    ) -> Result<Duration, Closed> {
+        if check(self).is_ok() {
             return Ok(wait_max);
         }
         let since = Instant::now();
         loop {
             let left = wait_max.saturating_sub(since.elapsed());
-            match self.check() {
+            match check(self) {
                 Ok(()) => return Ok(left),
                 Err(_) if self.member.role() == Role::Stopped => return Err(Closed::Stopped),
+                // Only an operator can end this wait.
+                Err(closed @ Closed::BesideBackup(_)) => return Err(closed),
                 Err(closed) if left.is_zero() => return Err(closed),
                 Err(_) => Box::pin(tokio::time::sleep(left.min(POLL_INTERVAL))).await,
             }
@@ -168,11 +225,16 @@ impl InitialDataGate {
     /// Admits a batch of queued writes.
     pub(crate) async fn admit_batch(&self) -> Result<(), WriteError> {
         let admitted = self.admit(WRITE_WAIT_MAX).await;
+        if matches!(admitted, Err(Closed::BesideBackup(_))) {
+            Box::pin(tokio::time::sleep(BATCH_RETRY_DELAY)).await;
+        }
         admitted.map(drop).map_err(|closed| match closed {
             // The queue drops a write that has failed repeatedly, but not a write that has expired.
-            Closed::Pending => WriteError::Expired {
-                waited: WRITE_WAIT_MAX,
-            },
+            Closed::Pending | Closed::BackupUnchecked | Closed::BesideBackup(_) => {
+                WriteError::Expired {
+                    waited: WRITE_WAIT_MAX,
+                }
+            }
             other => other.into(),
         })
     }

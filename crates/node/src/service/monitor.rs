@@ -4,6 +4,7 @@ use super::activity::{CANCEL_WAIT, LocalActivity, ask, merge};
 use super::admin::NodeService;
 use crate::backup::NOT_SHARED;
 use crate::peer::{MonitorCall, MonitorResponse};
+use crate::requests::Closed;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use sqlrep_async_impl::async_impl;
@@ -223,6 +224,13 @@ impl Monitor for NodeService {
             && (backup.as_ref()).is_some_and(|it| it.is_separate.load(Ordering::Relaxed));
         let separate = is_separate.then(|| ProblemKind::BackupNotShared.with(NOT_SHARED));
         let mut others = self.problems.of(self, &raft);
+        let guarded = match self.database.gate.check_cluster() {
+            Err(closed @ Closed::BesideBackup(_)) => Some(closed),
+            // Read replicas wait for the leader's result.
+            Err(closed @ Closed::BackupUnchecked) if raft.leader == Some(raft.node) => Some(closed),
+            _ => None,
+        };
+        others.extend(guarded.map(|closed| ProblemKind::BackupFailing.with(closed.to_string())));
         others.extend(self.secrets.problems());
         others.extend(self.extras.mounts.unreplicated.problems());
         others.extend(self.extras.mounts.listing.problems());

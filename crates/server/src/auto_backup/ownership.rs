@@ -50,6 +50,16 @@ fn owner_of(marker: Option<Marker>) -> Owner {
 }
 
 impl AutoBackup {
+    /// Returns the location and the owner of the upload that this cluster would replace.
+    pub(crate) async fn find_upload(&self) -> Result<Option<(String, Owner)>, BackupError> {
+        // Earlier releases uploaded an empty database as a file of zero bytes.
+        if self.timestamp || self.destination.size().await?.unwrap_or(0) == 0 {
+            return Ok(None);
+        }
+        let owner = owner_of(self.destination.marker().await?);
+        Ok(Some((self.destination.location()?, owner)))
+    }
+
     /// Records that `cluster` has loaded the file that `restore` downloaded.
     pub(crate) async fn record_restore(
         &self,

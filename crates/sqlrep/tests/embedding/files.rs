@@ -84,6 +84,12 @@ async fn the_same_code_backs_up_and_restores() {
         Error::Node(_)
     );
 
+    assert_fails!(
+        builder("missing").backup(&url).start().await,
+        Error::Node(_)
+    );
+    fs::create_dir(&url).unwrap();
+
     for (expected, name) in (1..).zip(["first", "second", "third"]) {
         let node = builder(name).backup(&url).start().await.unwrap();
         if name == "first" {
@@ -96,14 +102,36 @@ async fn the_same_code_backs_up_and_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_cluster_needs_a_takeover_to_serve_beside_a_backup() {
+    let data = tempfile::tempdir().unwrap();
+    let url = data.path().join("backup").display().to_string();
+    let lost = single(|node| node.backup(&url)).await;
+    lost.node.shutdown().await.unwrap();
+
+    let builder = Node::builder(data.path().join("node")).backup(&url);
+    let node = builder.clone().start().await.unwrap();
+    let error = node.database().execute_batch(SCHEMA).await.unwrap_err();
+    let error = error.to_string();
+    let (_, owner) = error.split_once("--backup-takeover=").expect(&error);
+    node.shutdown().await.unwrap();
+
+    let invalid = builder.clone().backup_takeover("anyone").start().await;
+    assert_fails!(invalid, Error::Node(_));
+    let node = builder.backup_takeover(&owner[..16]).start().await.unwrap();
+    node.database().execute_batch(SCHEMA).await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failing_backup_appears_in_the_status_and_the_metrics() {
     let directory = tempfile::tempdir().unwrap();
     let volume = directory.path().join("volume");
     fs::write(&volume, "not a directory").unwrap();
     let url = volume.join("backup").display().to_string();
-    let one = single(|node| node.backup(&url).http_address("127.0.0.1:0")).await;
+    let builder = Node::builder(directory.path().join("node")).backup(&url);
+    let node = builder.http_address("127.0.0.1:0").start().await.unwrap();
     let get = |route: &str| {
-        let url = format!("http://{}/{route}", one.node.http_address().unwrap());
+        let url = format!("http://{}/{route}", node.http_address().unwrap());
         let mut curl = std::process::Command::new("curl");
         let output = curl.args(["-sS", "--noproxy", "*", &url]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()

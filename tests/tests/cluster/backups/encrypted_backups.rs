@@ -73,8 +73,8 @@ fn a_continuous_backup_is_restored_and_continued_only_with_its_key() {
 
     let listing = || sqlrep(&["backups", &backup], "").out;
     let before = listing();
-    let stranger = site.start("other", &[("backup", "backup")]);
-    stranger.nodes[0].client.execute_ok(ROW);
+    fs::write(site.path("row.sql"), ROW).unwrap();
+    let stranger = site.start("other", &[("backup", "backup"), ("init-from", "row.sql")]);
     until("the node reports the wrong key", || {
         let failing = stranger.nodes[0].client.status()["sqlrep"]["backup"]["failing"].to_string();
         failing.contains("another key").then_some(())

@@ -2,6 +2,7 @@
 
 pub(crate) mod continuous;
 mod dump_warnings;
+mod empty_cluster;
 mod encrypted_backups;
 mod files;
 mod litestream;

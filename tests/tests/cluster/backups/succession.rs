@@ -37,6 +37,7 @@ impl Site {
     fn new(method: Method, interval: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let backup = directory.path().join("backup").display().to_string();
+        fs::create_dir(&backup).unwrap();
         let flag = |name: &str, mut config: serde_json::Value| {
             config["type"] = json!("file");
             config["sub"] = json!({"dir": backup, "name": "app.db"});
@@ -547,13 +548,14 @@ fn an_outdated_load_does_not_undo_a_deletion_in_an_upload() {
     let outdated = site.directory.path().join("outdated.db");
     insert(&outdated, 1);
     insert(&outdated, 2);
-    let mut other = site.start(1);
-    let Instance::Cluster(cluster) = &other else {
-        unreachable!("the method is that of a cluster");
-    };
+    let mut cluster = Cluster::with_flags(1, &[&site.flags[0]]);
+    cluster.nodes[0].spawn(&site.flags);
+    until("the empty cluster waits", || {
+        cluster.nodes[0].stderr().find("serves no clients")
+    });
     let loaded = cluster.nodes[0].upload("/db/load", &fs::read(outdated).unwrap());
     assert_eq!(loaded.unwrap().status, 200);
-    other.stop(1);
+    Instance::Cluster(cluster).stop(1);
     assert_eq!(site.rows().unwrap(), "1");
 }
 
