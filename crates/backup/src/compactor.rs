@@ -88,6 +88,8 @@ struct Finished {
 pub struct Compactor {
     store: Arc<dyn Store>,
     levels: Levels,
+    /// Whether `levels` has changed since the latest search for expired files began.
+    has_new_levels: bool,
     expiry_interval: Duration,
     /// Time at which the schedule was last evaluated, in milliseconds since 1970.
     tick_ms: i64,
@@ -126,6 +128,7 @@ impl Compactor {
         Self {
             store,
             levels,
+            has_new_levels: false,
             expiry_interval: EXPIRY_INTERVAL,
             tick_ms: 0,
             displaced_ms: None,
@@ -138,6 +141,13 @@ impl Compactor {
             check: None,
             checked_ms: None,
         }
+    }
+
+    /// Replaces the schedule and the retention for the jobs that start from now on.
+    #[doc(hidden)]
+    pub fn set_levels(&mut self, levels: Levels) {
+        self.has_new_levels |= self.levels != levels;
+        self.levels = levels;
     }
 
     /// Sets the interval between two searches for expired files. `None` selects the default.
@@ -331,6 +341,9 @@ impl Compactor {
             .collect();
         let (store, levels) = (self.store.clone(), self.levels.clone());
         self.collect_job();
+        if std::mem::take(&mut self.has_new_levels) {
+            self.progress.require_expiry();
+        }
         let (progress, observer) = (self.progress.clone(), self.observer.clone());
         let is_needed = |level: &Level| progress.needs_compaction(*level, newest);
         let has_work = due.iter().any(is_needed) || progress.needs_expiry(newest, now_ms);

@@ -25,7 +25,8 @@ CREATE TABLE users (name TEXT PRIMARY KEY, record BLOB NOT NULL) WITHOUT ROWID;"
 
 /// The settings that were added after release 0.1.5, with the value that selects its behavior. A
 /// release can't restore a setting that it doesn't know, so a backup omits these values.
-const IMPLIED: [(&str, &str); 2] = [
+const IMPLIED: [(&str, &str); 3] = [
+    ("backup_retention", ""),
     ("driver_drop_keeps_rows", "false"),
     ("key_expiry_by_age", "false"),
 ];

@@ -81,7 +81,7 @@ pub use node::{MountedDatabase, NamedMounts};
 pub use options::OwnSockets;
 pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
 pub use session::SESSIONS_MAX;
-pub use settings::{ClusterSettings, Difference};
+pub use settings::{BACKUP_RETENTION, ClusterSettings, Difference};
 #[doc(hidden)]
 pub use sqlrep_disk::SharedFile;
 #[doc(inline)]

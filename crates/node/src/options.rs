@@ -94,7 +94,8 @@ pub struct ContinuousBackup {
     pub store: Arc<dyn sqlrep_backup::Store>,
     /// Minimum interval between uploads. The first upload after an idle period starts immediately.
     pub interval: Duration,
-    /// The schedule for compaction, retention and full snapshots.
+    /// The schedule for compaction and full snapshots. Its retention is only this node's proposal
+    /// for the cluster setting `backup_retention`.
     pub levels: Levels,
     /// Interval at which the newest state is read back and verified. `None` disables verification.
     pub prove: Option<Duration>,
@@ -224,7 +225,7 @@ pub struct NodeOptions {
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
     /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys`,
     /// `driver_drop_keeps_rows`, `key_expiry_by_age`, `pipelined_transactions` or `change_feed`
-    /// changes the setting for the whole cluster.
+    /// changes the setting for the whole cluster. So does a longer `backup_retention`.
     pub cluster_settings: BTreeMap<String, String>,
     /// For tests: replaces the cluster's limits for idempotency keys, which can't be as small. It
     /// must be equal on all nodes and at every start.

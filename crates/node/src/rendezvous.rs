@@ -67,6 +67,8 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     own.users = true;
     own.chains = true;
     own.standbys = true;
+    own.retention = true;
+    own.retention_ms = options.own_retention().map(|retention| retention.0);
     own.leader_priority = options.leader_priority;
     own.sql_memory_bytes = Some(options.sql_memory_bytes_max);
     own.rules = Some(options.rules_max.number());

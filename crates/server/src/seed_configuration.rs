@@ -5,7 +5,7 @@ use sqlrep_backup::configuration::{Configuration, ConfigurationFiles};
 use sqlrep_backup::salvage::is_loss;
 use sqlrep_backup::{BackupError, Owner, Provenance};
 use sqlrep_env::Env;
-use sqlrep_node::{ClusterSettings, Difference};
+use sqlrep_node::{BACKUP_RETENTION, ClusterSettings, Difference};
 use std::time::Duration;
 
 /// A node that only replaces a member must not wait long for a store that is down.
@@ -43,7 +43,9 @@ pub(crate) async fn read(options: &ServerOptions) -> Result<Option<Configuration
         );
         return Ok(None);
     };
-    for (name, given) in &options.node.cluster_settings {
+    // The node's own retention can only lengthen that of the backup.
+    let named = options.node.cluster_settings.iter();
+    for (name, given) in named.filter(|(name, _)| *name != BACKUP_RETENTION) {
         if let Some(value) = saved.settings.remove(name).filter(|value| value != given) {
             tracing::warn!(
                 "the backup has {name}={value}, but this node's flags set it to {given}"

@@ -31,6 +31,12 @@ pub struct Capabilities {
     /// Whether a host can apply the expiry of idempotency keys. A node announces that with `rules`.
     #[doc(hidden)]
     pub key_expiry: bool,
+    /// Whether the node takes the retention of its backup from the cluster's settings.
+    #[doc(hidden)]
+    pub retention: bool,
+    /// The retention in the node's own options, in milliseconds. Zero keeps everything.
+    #[doc(hidden)]
+    pub retention_ms: Option<u64>,
     /// The node's preference for being the leader.
     pub leader_priority: i32,
     /// The memory that the node can provide for a write.
@@ -63,6 +69,8 @@ impl Capabilities {
             chains: find("chains").is_some(),
             standbys: find("standbys").is_some(),
             key_expiry: find("expiry").is_some(),
+            retention: find("keep").is_some(),
+            retention_ms: find("keep").and_then(|value| value.parse().ok()),
             leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
             sql_memory_bytes: find("memory").and_then(|value| value.parse().ok()),
             rules: find("rules").and_then(|value| value.parse().ok()),
@@ -91,6 +99,10 @@ impl Capabilities {
             self.chains.then(|| "+chains".to_owned()),
             self.standbys.then(|| "+standbys".to_owned()),
             self.key_expiry.then(|| "+expiry".to_owned()),
+            self.retention.then(|| match self.retention_ms {
+                Some(ms) => format!("+keep.{ms}"),
+                None => "+keep".to_owned(),
+            }),
             (self.leader_priority != 0).then(|| format!("+priority.{}", self.leader_priority)),
             self.sql_memory_bytes
                 .map(|bytes| format!("+memory.{bytes}")),
@@ -118,6 +130,8 @@ mod tests {
             chains: false,
             standbys: false,
             key_expiry: false,
+            retention: false,
+            retention_ms: None,
             leader_priority: -2,
             sql_memory_bytes: Some(32),
             rules: Some(8),
@@ -136,6 +150,8 @@ mod tests {
             "v1+chains",
             "v1+standbys",
             "v1+expiry",
+            "v1+keep",
+            "v1+keep.0",
             "v1+loads+rules.4",
         ] {
             assert_eq!(Capabilities::decode(text).encode("v1", None), text);

@@ -68,6 +68,17 @@ impl FromStr for Period {
     }
 }
 
+/// Formats the period in Go's syntax, which the nodes accept.
+impl fmt::Display for Period {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.0.as_secs(), self.0.subsec_nanos()) {
+            (seconds @ 1.., 0) if seconds.is_multiple_of(3600) => write!(f, "{}h", seconds / 3600),
+            (seconds, 0) => write!(f, "{seconds}s"),
+            (seconds, nanos) => write!(f, "{seconds}s{nanos}ns"),
+        }
+    }
+}
+
 from_text!(Period);
 
 /// A delay that is added to writes or uploads. More than an hour is rejected as a mistake.
@@ -152,6 +163,11 @@ pub(crate) fn setting_name(name: &str) -> String {
 /// If the cluster setting `name` counts bytes, converts a size such as `64MiB` to a plain number.
 /// Any other value is returned unchanged, and is validated by the node.
 pub(crate) fn normalize_setting(name: &str, value: &str) -> String {
+    if name == sqlrep_node::BACKUP_RETENTION
+        && let Ok(period) = value.parse::<Period>()
+    {
+        return period.to_string();
+    }
     match parse_size(value) {
         Ok(bytes) if name.split('_').any(|word| word == "bytes") => bytes.to_string(),
         _ => value.to_owned(),
@@ -221,6 +237,9 @@ mod tests {
         assert_eq!(normalize_setting("sql_bytes_max", "1KiB"), "1024");
         assert_eq!(normalize_setting("page_bytes", "big"), "big");
         assert_eq!(normalize_setting("steps_max", "1k"), "1k");
+        for (given, sent) in [("30d", "720h"), ("0", "0s"), ("1.5s", "1s500000000ns")] {
+            assert_eq!(normalize_setting("backup_retention", given), sent);
+        }
     }
 
     proptest! {

@@ -5,8 +5,10 @@ use super::POLL_INTERVAL;
 use super::authority::Authority;
 use super::history::History;
 use super::manager::BackupManager;
+use crate::settings::{BACKUP_RETENTION, Retention};
+use sqlrep_backup::configuration::ConfigurationFiles;
 use sqlrep_backup::{
-    BackupError, Goal, Grant, Lease, LeaseFile, Plan, Provenance, Rejection, StoredFile,
+    BackupError, Goal, Grant, Lease, LeaseFile, Owner, Plan, Provenance, Rejection, StoredFile,
     list_uploads,
 };
 use sqlrep_core::{ClusterId, Term};
@@ -33,6 +35,9 @@ impl BackupManager {
             // Authorize first, because even taking the lease writes to the destination.
             let provenance = Provenance::read(&self.backup.store).await?;
             let authority = self.authorize(cluster, &provenance).await?;
+            if let Some(predecessor) = authority.predecessor() {
+                Box::pin(self.inherit_retention(predecessor)).await?;
+            }
             let Authority::Restore(owner, mut restore) = authority else {
                 return lease.take().await;
             };
@@ -70,6 +75,34 @@ impl BackupManager {
                 }
             }
         }
+    }
+
+    /// Keeps the history of the destination's previous owner for as long as that owner would have.
+    async fn inherit_retention(&self, predecessor: Owner) -> Result<(), BackupError> {
+        let (Owner::Cluster(cluster), false) = (predecessor, self.settings.get().is_reconfigured())
+        else {
+            // The operator may have shortened the retention since the restore.
+            return Ok(());
+        };
+        let Some(files) = ConfigurationFiles::of(&*self.backup.store, cluster) else {
+            return Ok(());
+        };
+        let saved = match files.read(&self.env.clock).await {
+            Ok(saved) => saved.and_then(|mut saved| saved.settings.remove(BACKUP_RETENTION)),
+            Err(error) if error.retry() == Retry::Safe => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the retention of the backup's previous owner");
+                None
+            }
+        };
+        let inherited = saved.and_then(|text| text.parse::<Retention>().ok());
+        if inherited <= self.settings.get().backup_retention {
+            return Ok(());
+        }
+        let lengthened = self.retention.lengthen(None, inherited).await;
+        lengthened.map_err(|why| BackupError::Unknown {
+            what: format!("failed to adopt the retention of the backup's previous owner: {why}"),
+        })
     }
 
     /// Waits until the destination has to be inspected again, which takes many more requests than

@@ -93,7 +93,7 @@ impl ConfigurationUploads {
                 // The data directories were set back to an earlier state.
                 files.delete(index).await?;
             } else if index < new.index
-                && manager.backup.levels.delete
+                && manager.levels().delete
                 && let Err(error) = files.delete(index).await
             {
                 tracing::warn!(%error, "failed to delete earlier settings and users from the backup");

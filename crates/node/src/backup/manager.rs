@@ -1,13 +1,14 @@
 //! The state of the backup thread.
 
 use super::named_tracker::NamedTracker;
+use super::retention::RetentionChanges;
 use super::status::BackupState;
 use super::tracker::Tracker;
 use crate::ContinuousBackup;
 use crate::machine::Member;
-use crate::settings::SharedSettings;
+use crate::settings::{Retention, SharedSettings};
 use crate::tasks::Tasks;
-use sqlrep_backup::{Compactor, Job, Owner, Store};
+use sqlrep_backup::{Compactor, Job, Levels, Owner, Store};
 use sqlrep_env::Env;
 use sqlrep_service::{Task, TaskOutcome};
 use std::sync::Arc;
@@ -19,6 +20,7 @@ pub(crate) struct BackupManager {
     pub(crate) backup: ContinuousBackup,
     /// Owners whose backup the operator allows this cluster to replace.
     pub(crate) takeover: Vec<Owner>,
+    pub(crate) retention: RetentionChanges,
     pub(crate) tracker: Arc<Tracker>,
     pub(crate) named_tracker: Arc<NamedTracker>,
     pub(crate) settings: SharedSettings,
@@ -46,10 +48,21 @@ impl BackupManager {
             .map_or(0, |last| last.index.0)
     }
 
+    /// Returns this node's schedule, with the cluster's current retention.
+    pub(super) fn levels(&self) -> Levels {
+        let retention = self.settings.get().backup_retention;
+        let period = retention.and_then(Retention::period);
+        Levels {
+            keep: period.unwrap_or(self.backup.levels.keep),
+            delete: period.is_some(),
+            ..self.backup.levels.clone()
+        }
+    }
+
     /// Creates a compactor for `store` whose jobs are reported as background tasks.
     pub(super) fn compactor(&self, store: Arc<dyn Store>) -> Compactor {
         let report = self.reporter();
-        Compactor::new(store, self.backup.levels.clone()).with_observer(move |job, error| {
+        Compactor::new(store, self.levels()).with_observer(move |job, error| {
             let task = match job {
                 Job::Snapshot => Task::BackupSnapshot,
                 Job::Compaction => Task::BackupCompaction,

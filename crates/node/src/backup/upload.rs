@@ -276,6 +276,7 @@ impl BackupManager {
         if compactor.is_busy() || !self.is_trusted() || self.shared.damage().is_some() {
             return;
         }
+        compactor.set_levels(self.levels());
         if rotation.needs_snapshot(&*self.backup.store).await {
             let (mut chain, manager) = (chain.clone(), self.clone());
             compactor.begin_snapshot(async move {

@@ -27,6 +27,8 @@ pub(crate) struct SettingsChanges {
     peers: Peers,
     settings: SharedSettings,
     is_configuring: AtomicBool,
+    /// Whether the first attempt of a [`RetentionOption`](super::RetentionOption) is still to end.
+    pub(super) is_choosing_retention: AtomicBool,
 }
 
 impl SettingsChanges {
@@ -35,12 +37,14 @@ impl SettingsChanges {
             peers,
             settings,
             is_configuring: AtomicBool::new(options.has_pending()),
+            is_choosing_retention: AtomicBool::new(false),
         }
     }
 
     /// Returns whether the node is still applying its options to the cluster settings.
     pub(super) fn is_configuring(&self) -> bool {
         self.is_configuring.load(Ordering::Acquire)
+            || self.is_choosing_retention.load(Ordering::Acquire)
     }
 
     /// Implements [`Admin::change_settings`](sqlrep_service::Admin::change_settings).
@@ -71,6 +75,13 @@ impl SettingsChanges {
         {
             let checked = self.peers.check_members_support_switch(switch, wait_max);
             checked.await.map_err(AdminError::Refused)?;
+        }
+        if current.backup_retention.is_none() && changed.backup_retention.is_some() {
+            let checked = match current.is_loading() {
+                true => self.peers.check_members_support_retention(),
+                false => self.peers.survey_retention(wait_max).await.map(drop),
+            };
+            checked.map_err(AdminError::Refused)?;
         }
         self.peers
             .check_members_support("settings")

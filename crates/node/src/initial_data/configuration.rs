@@ -3,7 +3,7 @@
 use super::handle::InitialData;
 use crate::WRITE_WAIT_MAX;
 use crate::files::failed;
-use crate::settings::{DATABASES, StoredSettings};
+use crate::settings::{BACKUP_RETENTION, DATABASES, StoredSettings};
 use sqlrep_backup::configuration::Configuration;
 use sqlrep_core::UserChange;
 use sqlrep_service::FileError;
@@ -32,6 +32,10 @@ impl InitialData {
         let (known, mut values) = (current.describe(), saved.settings.clone());
         // The list of databases has that setting.
         values.retain(|name, value| name != DATABASES && known.get(name) != Some(value));
+        // A restore never shortens the retention.
+        values.retain(|name, value| {
+            name != BACKUP_RETENTION || value.parse().ok() > current.backup_retention
+        });
         let rejected = |why: String| {
             FileError::Input(format!(
                 "failed to restore the settings: {why}; --restore-data-only omits the settings and users"

@@ -6,7 +6,7 @@
 //! whereas `core` rejects a store that is ahead of the log.
 
 use crate::changes::Recorder;
-use crate::cluster::SettingOptions;
+use crate::cluster::{RetentionOption, SettingOptions};
 use crate::directory::{DirectoryLock, Identity, check_no_data, check_options, leave, platform};
 use crate::machine::Machine;
 use crate::service::Replay;
@@ -64,6 +64,7 @@ pub(crate) fn explain_denial(options: &NodeOptions, error: NodeError) -> NodeErr
 
 fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     options.check()?;
+    options.check_retention()?;
     let engine = sqlrep_vfs::check_engine().map_err(NodeError::database)?;
     let (disk, env) = platform(options)?;
     let (disk, lock) = DirectoryLock::acquire(disk)?;
@@ -137,7 +138,10 @@ fn identity(
             identity
         }
     };
-    let setting_options = SettingOptions::reconcile(&options.cluster_settings, &mut identity)?;
+    let applied_retention = RetentionOption::record(options, &identity);
+    let named = options.settings_without_retention();
+    let setting_options = SettingOptions::reconcile(&named, &mut identity)?;
+    identity.switches.extend(applied_retention);
     if let Some(name) = identity.settings.unsupported_switch(options.rules_max) {
         return Err(NodeError::refused(format!(
             "the cluster setting {name} needs version {} of the execution rules, but rules_max is \
@@ -155,9 +159,10 @@ fn identity(
 fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
     let settings = StoredSettings::for_new_cluster(options.rules_max);
     // The default limit depends on the page size, and an explicit limit overrides it.
-    let settings = settings.with(&options.cluster_settings)?;
+    let named = options.settings_without_retention();
+    let settings = settings.with(&named)?;
     let settings = settings.with_default_page_limit(options.rules_max);
-    let settings = settings.with(&options.cluster_settings)?;
+    let settings = settings.with(&named)?;
     // A transport supplied by the application expects exactly the ID that the application
     // configured.
     let network = options.surroundings.as_ref().map(|own| &own.network);

@@ -4,8 +4,8 @@
 use super::assemble::node_service;
 use super::handle::Node;
 use super::open::{Opened, explain_denial, open};
-use crate::backup::{self, BackupThread, NamedTracker, Tracker};
-use crate::cluster::{MembershipWatcher, join_cluster};
+use crate::backup::{self, BackupThread, NamedTracker, RetentionChanges, Tracker};
+use crate::cluster::{MembershipWatcher, RetentionOption, join_cluster};
 use crate::directory::{Identity, IdentityWriter, leave};
 use crate::machine::{Kind, Machine, Member};
 use crate::mount::PagesStop;
@@ -157,6 +157,7 @@ fn run(
     let alarm = member.panic_alarm().clone();
     let mut spawn = |task: BoxFuture<'static, ()>| drop(tasks.spawn(alarm.watch(task)));
     let settings = identity.settings.clone();
+    let retention_option = RetentionOption::new(options, &identity);
     let awaits_calls = plan.join.is_empty() && log.state().last.is_none();
     let tcp = network.tcp.clone();
     let (settings_failure, settings_failed) = watch::channel(None);
@@ -177,6 +178,18 @@ fn run(
         service.settings.clone(),
         watcher.identity_writer.clone(),
     )));
+    let retention = RetentionChanges {
+        peers: peers.clone(),
+        own: options.own_retention(),
+    };
+    if let Some(option) = retention_option {
+        spawn(Box::pin(option.apply(
+            retention.clone(),
+            service.database.storage.settings.clone(),
+            service.settings.clone(),
+            watcher.identity_writer.clone(),
+        )));
+    }
     spawn(Box::pin(watcher.run()));
     spawn(Box::pin(service.users.clone().watch_start()));
     let secrets = service.secrets.clone();
@@ -206,6 +219,7 @@ fn run(
                 member: member.clone(),
                 backup,
                 takeover: options.backup_takeover.clone(),
+                retention,
                 tracker: Arc::new(tracker),
                 named_tracker,
                 settings: service.database.storage.settings.clone(),

@@ -7,7 +7,7 @@
 //! rules.
 
 use super::peers::Peers;
-use crate::settings::{StoredSettings, switch_rules};
+use crate::settings::{BACKUP_RETENTION, Retention, StoredSettings, switch_rules};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
 use sqlrep_host::duties::common_rules;
@@ -49,6 +49,12 @@ pub(crate) fn check_release(release: &str, settings: &StoredSettings) -> Result<
     if settings.has_users && !peer.users {
         return Err("the cluster has replicated users, which that release doesn't support; upgrade the node".to_owned());
     }
+    if settings.backup_retention.is_some() && !peer.retention {
+        return Err(format!(
+            "the cluster has the setting {BACKUP_RETENTION}, which that release doesn't support; \
+             upgrade the node"
+        ));
+    }
     let rules = common_rules(peer);
     match settings.unsupported_switch(rules.unwrap_or(Rules::V1)) {
         Some(name) => Err(format!(
@@ -83,6 +89,38 @@ impl Peers {
     ) -> Result<(), String> {
         self.check_all_members("the users", wait_max, |node, _| self.supports_users(node))
             .await
+    }
+
+    /// Returns the longest retention that another member proposes. Fails unless every member is
+    /// known to take the retention from the cluster's settings.
+    pub(crate) async fn survey_retention(
+        &self,
+        wait_max: Duration,
+    ) -> Result<Option<Retention>, String> {
+        let Some(tcp) = &self.tcp else {
+            return Ok(None);
+        };
+        let has_support = |node, _| {
+            node == self.node || tcp.capabilities_of(node).is_some_and(|peer| peer.retention)
+        };
+        self.check_all_members(BACKUP_RETENTION, wait_max, has_support)
+            .await?;
+        let others = self.members_where(|_| true).into_iter();
+        let proposals = others.filter_map(|node| tcp.capabilities_of(node)?.retention_ms);
+        Ok(proposals.map(Retention).max())
+    }
+
+    /// Fails if a member is known to ignore the cluster's retention. A member that is down must not
+    /// delay a restore or its backup, and the handshake rejects it later if it lacks support.
+    pub(crate) fn check_members_support_retention(&self) -> Result<(), String> {
+        let old = self.members_where(|peer| peer.is_some_and(|peer| !peer.retention));
+        match old.first() {
+            Some(node) => Err(format!(
+                "node {} runs an earlier release, which has no {BACKUP_RETENTION}; upgrade it first",
+                node.name()
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns whether `node` announced [`Capabilities::users`] in its last handshake.
@@ -244,6 +282,15 @@ mod tests {
             check_release("v0.1.5+singletons+rules.8", &settings),
             Ok(())
         );
+    }
+
+    #[test]
+    fn a_retention_keeps_out_the_releases_that_would_use_their_own() {
+        let mut settings = StoredSettings::default();
+        settings.backup_retention = Some(Retention(1));
+        let why = check_release("v0.1.7+rules.10", &settings).unwrap_err();
+        assert!(why.contains(BACKUP_RETENTION), "{why}");
+        assert_eq!(check_release("v0.1.8+keep+rules.10", &settings), Ok(()));
     }
 
     #[test]

@@ -11,12 +11,15 @@
 
 mod cluster;
 mod initial_data;
+mod retention;
 mod shared;
 mod singleton;
 mod stored;
 
 pub use cluster::{ClusterSettings, Difference};
 pub(crate) use initial_data::{Candidate, Phase, Record};
+pub use retention::BACKUP_RETENTION;
+pub(crate) use retention::Retention;
 pub(crate) use shared::SharedSettings;
 pub(crate) use singleton::Instance;
 pub(crate) use stored::{

@@ -7,6 +7,7 @@
 
 use super::cluster::{ClusterSettings, Difference, differences, unknown_setting};
 use super::initial_data::{Phase, Record};
+use super::retention::{BACKUP_RETENTION, Retention};
 use super::singleton::Instance;
 use crate::NodeError;
 use serde::{Deserialize, Serialize};
@@ -105,6 +106,9 @@ pub(crate) struct StoredSettings {
     /// matter only while `databases` is on.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) default_aliases: String,
+    /// The retention of the continuous backup. Nothing expires until the members have chosen it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup_retention: Option<Retention>,
     /// The progress of loading the initial data. Users can neither see nor change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) initial_data: Option<Record>,
@@ -242,6 +246,8 @@ impl StoredSettings {
         all.extend(switches.map(|(name, on)| (name.to_owned(), on.to_string())));
         all.insert(VOTERS.to_owned(), self.voters.to_string());
         all.insert(DEFAULT_ALIASES.to_owned(), self.default_aliases.clone());
+        let retention = self.backup_retention.map(|it| it.to_string());
+        all.insert(BACKUP_RETENTION.to_owned(), retention.unwrap_or_default());
         all
     }
 
@@ -272,6 +278,12 @@ impl StoredSettings {
             Some(text) => parse_write_memory(&text)?,
             None => self.write_memory_bytes_max,
         };
+        let backup_retention = match values.remove(BACKUP_RETENTION) {
+            // The output of `describe` is valid input.
+            Some(text) if text.is_empty() && self.backup_retention.is_none() => None,
+            Some(text) => Some(text.parse()?),
+            None => self.backup_retention,
+        };
         let (voters, aliases) = (values.remove(VOTERS), values.remove(DEFAULT_ALIASES));
         Ok(Self {
             voters: voters.map_or(Ok(self.voters), |text| parse_voters(&text))?,
@@ -285,6 +297,7 @@ impl StoredSettings {
             change_feed,
             databases,
             default_aliases: aliases.map_or(Ok(self.default_aliases.clone()), check_aliases)?,
+            backup_retention,
             initial_data: self.initial_data.clone(),
             singletons: self.singletons.clone(),
             overruled: self.overruled.clone(),
@@ -444,6 +457,23 @@ mod tests {
         let settings = StoredSettings::decode(&bytes).unwrap();
         assert_eq!(settings.overruled, [1]);
         assert_eq!(settings.with(&Values::new()).unwrap().encode(), bytes);
+    }
+
+    #[test]
+    fn the_backup_retention_is_stored_in_milliseconds_and_cannot_be_unset() {
+        let values = |text: &str| Values::from([(BACKUP_RETENTION.to_owned(), text.to_owned())]);
+        let settings = StoredSettings::default().with(&values("1m30s")).unwrap();
+        assert!(
+            settings
+                .encode()
+                .ends_with(br#","backup_retention":90000}"#)
+        );
+        assert_eq!(
+            StoredSettings::decode(&settings.encode()).unwrap(),
+            settings
+        );
+        assert_eq!(settings.describe()[BACKUP_RETENTION], "90s");
+        assert!(settings.with(&values("")).is_err());
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod files;
 mod litestream;
 mod replacing;
 mod replicate_exec;
+pub(crate) mod retention;
 mod rewind;
 mod store_certificate;
 mod succession;

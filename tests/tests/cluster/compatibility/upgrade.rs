@@ -4,6 +4,7 @@
 mod init;
 
 use crate::backups::continuous::{restore, write_durably};
+use crate::backups::retention::{self, retention};
 use crate::compatibility::released::transactions;
 use crate::harness::client::Outcome;
 use crate::harness::cluster::Cluster;
@@ -118,6 +119,31 @@ fn backup_continues_during_an_upgrade() {
             downgrade_and_upgrade(&mut cluster, at, &mut rows);
         }
     }
+}
+
+#[test]
+#[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+fn an_upgrade_keeps_the_longest_retention_of_the_members() {
+    let backup = tempfile::tempdir().unwrap();
+    let destination = format!("--backup={}", backup.path().display());
+    let mut cluster = Cluster::with_flags(3, &[&destination]);
+    let periods = ["1h", "2h", "720h"];
+    let common = cluster.bootstrap_flags();
+    for (node, period) in cluster.nodes.iter_mut().zip(periods) {
+        let flags = [&common[..], &[format!("--backup-retention={period}")]].concat();
+        let command_line = node.command_line(Some(&node.id.to_string()), &flags);
+        node.spawn_as(command_line.build(released_program()));
+    }
+    cluster.wait_until_ready();
+    for (at, period) in periods.into_iter().enumerate().take(2) {
+        retention::start(&mut cluster, at, Some(period));
+        assert_eq!(retention(&cluster.nodes[at]), "");
+    }
+    retention::start(&mut cluster, 2, Some(periods[2]));
+    let chosen = until("the members have chosen", || {
+        Some(retention(&cluster.nodes[0])).filter(|value| !value.is_empty())
+    });
+    assert_eq!(chosen, "720h");
 }
 
 /// The transaction moves a unique value between rows, so the order of its events matters.

@@ -5,6 +5,7 @@ use super::authority::{NODE_DAYS, parse_name};
 use crate::client::profile::SYSTEM_DIRECTORY;
 use crate::commands::node::{HTTP_PORT, Mode, RAFT_PORT};
 use crate::flags::address::Address;
+use crate::flags::units::Period;
 use clap::{ArgGroup, Args, Subcommand};
 use std::path::{Path, PathBuf};
 
@@ -56,6 +57,11 @@ pub(crate) struct InitArguments {
     /// The backup's key, for all nodes. Default: the one in --secret, or a new one
     #[arg(long, value_name = "FILE", conflicts_with = "join")]
     pub(super) backup_key: Option<PathBuf>,
+
+    /// How far back the backup can be restored, for the whole cluster. 0s keeps everything.
+    /// Default: 24h, or that of the restored backup
+    #[arg(long, value_name = "DURATION", conflicts_with = "join")]
+    pub(super) backup_retention: Option<Period>,
 
     #[command(flatten)]
     pub(super) application: ApplicationArguments,
@@ -244,6 +250,11 @@ impl InitArguments {
     /// Returns `--mode` as the configuration spells it.
     pub(super) fn mode(&self) -> Option<String> {
         self.mode.map(|mode| mode.to_node_mode().to_string())
+    }
+
+    /// Returns `--backup-retention` as the configuration spells it.
+    pub(super) fn backup_retention(&self) -> Option<String> {
+        self.backup_retention.map(|period| period.to_string())
     }
 
     /// Returns the addresses for clients and for other nodes.

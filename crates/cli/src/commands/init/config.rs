@@ -47,6 +47,12 @@ impl Config {
         if let Some(url) = secret.backup_url() {
             set("backup", url.to_owned());
         }
+        if let Some(retention) = arguments.backup_retention() {
+            if secret.backup_url().is_none() {
+                return Err("--backup-retention needs --backup".to_owned());
+            }
+            set("backup-retention", retention);
+        }
         if secret.backup_key().is_some() {
             set("backup-key", absolute(&arguments.dir.join("backup-key"))?);
         }

@@ -162,6 +162,7 @@ fn check_keeps_configuration(
             arguments.data_dir.as_deref().map(absolute).transpose()?,
         ),
         ("mode", arguments.mode()),
+        ("backup-retention", arguments.backup_retention()),
     ];
     let key = config.get("backup-key").map(read_file).transpose()?;
     let other_key = arguments.backup_key.as_ref().map(read_file).transpose()?;

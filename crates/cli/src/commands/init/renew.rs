@@ -14,11 +14,10 @@ use sqlrep_env::Env;
 use std::path::Path;
 
 /// The keys of the configuration that must be equal on all machines, and that the cluster can't
-/// tell a new one. A leader with a shorter retention, for example, would delete restore points.
-pub(super) const SHARED_KEYS: [&str; 11] = [
+/// tell a new one.
+pub(super) const SHARED_KEYS: [&str; 10] = [
     "backup-interval",
     "backup-proof-interval",
-    "backup-retention",
     "backup-snapshot-interval",
     "key-retention-entries",
     "key-table-bytes",

@@ -378,7 +378,9 @@ pub(crate) struct NodeArguments {
           help_heading = BACKUP)]
     pub(crate) backup_snapshot_interval: Option<Period>,
 
-    /// How far back point-in-time recovery is possible. 0s keeps everything. Default: 24h
+    /// How far back point-in-time recovery is possible. 0s keeps everything. This is the cluster
+    /// setting backup_retention, which the flag can lengthen, and only `sqlrep settings` shortens.
+    /// Default: 24h
     #[arg(long, env = "SQLREP_BACKUP_RETENTION", value_name = "DURATION", help_heading = BACKUP)]
     pub(crate) backup_retention: Option<Period>,
 

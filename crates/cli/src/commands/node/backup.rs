@@ -44,10 +44,6 @@ fn continuous_backup(
         }
         levels.snapshot = interval.0;
     }
-    if let Some(retention) = arguments.backup_retention {
-        levels.keep = retention.0;
-        levels.delete = !retention.0.is_zero();
-    }
     let Some(url) = &arguments.backup else {
         return Ok(None);
     };

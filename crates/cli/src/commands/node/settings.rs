@@ -402,8 +402,12 @@ fn cluster_settings(arguments: &NodeArguments) -> Result<BTreeMap<String, String
         ("databases", arguments.databases),
     ];
     let switches = switches.map(|(name, on)| (name, on.map(|on| on.to_string())));
-    let local_time = [("local_time", arguments.local_time.clone())];
-    let flags = numbers.into_iter().chain(switches).chain(local_time);
+    let retention = arguments.backup_retention.map(|period| period.to_string());
+    let texts = [
+        ("local_time", arguments.local_time.clone()),
+        (sqlrep_node::BACKUP_RETENTION, retention),
+    ];
+    let flags = numbers.into_iter().chain(switches).chain(texts);
     let flags = flags.filter_map(|(name, value)| Some((name, value?)));
     let named = arguments.setting.iter();
     let named = named.map(|setting| {

@@ -7,6 +7,7 @@ use super::rows::Rows;
 use super::upload::NamedBackup;
 use crate::backup::manager::BackupManager;
 use crate::backup::verify::verify;
+use crate::settings::Retention;
 use sqlrep_backup::databases::{
     Buffers, Listed, Need, Upkeep, Upload, database_store, delete_all, maintain,
 };
@@ -24,6 +25,9 @@ const RETRY_MS: i64 = 60_000;
 /// Time between the verifications of two databases, in milliseconds. The rate of requests is thus
 /// independent of their number.
 const VERIFY_EVERY_MS: i64 = 60_000;
+
+/// Interval at which a database is visited again while the cluster has no retention.
+const UNDECIDED_EVERY_MS: i64 = 3_600_000;
 
 /// The result of a job.
 pub(super) enum Done {
@@ -50,7 +54,9 @@ pub(super) struct Jobs {
     verified: i64,
     /// The target of the rotation for which visits were scheduled.
     key: Option<String>,
-    /// The busy databases whose jobs began before that, and may have missed the new key.
+    /// The retention for which visits were scheduled.
+    retention: Option<Retention>,
+    /// The busy databases whose jobs began earlier, and may have missed the new key or retention.
     revisit: BTreeSet<DatabaseId>,
 }
 
@@ -59,6 +65,7 @@ impl Jobs {
         Self {
             verified: manager.now_ms() / VERIFY_EVERY_MS,
             buffers: manager.named_tracker.new_buffers(),
+            retention: manager.settings.get().backup_retention,
             manager,
             resting: BTreeMap::new(),
             cluster,
@@ -75,11 +82,12 @@ impl Jobs {
         self.census.poll(&self.manager, rows);
         let now_ms = self.manager.now_ms();
         self.follow_key(rows, now_ms);
+        self.follow_retention(rows, now_ms);
         while let Some(row) = self.next_due(rows, now_ms) {
-            let levels = &self.manager.backup.levels;
+            let levels = self.manager.levels();
             let keep_ms = i64::try_from(levels.keep.as_millis()).unwrap_or(i64::MAX);
             match row.purged_ms.map(|purged| purged.saturating_add(keep_ms)) {
-                Some(_) if !levels.delete => rows.schedule(row.id, None),
+                Some(_) if !levels.delete => rows.schedule(row.id, self.undecided_visit(now_ms)),
                 Some(expiry_ms) if expiry_ms > now_ms => rows.schedule(row.id, Some(expiry_ms)),
                 Some(_) => self.spawn(&row, delete),
                 None => match self.resting.get(&row.id).filter(|until| **until > now_ms) {
@@ -98,12 +106,30 @@ impl Jobs {
     fn follow_key(&mut self, rows: &mut Rows, now_ms: i64) {
         let key = rotation::target(&*self.manager.backup.store);
         if key.is_some() && key != self.key {
-            for id in Vec::from_iter(rows.writer.manifest().databases.keys().copied()) {
-                rows.schedule(id, Some(now_ms));
-            }
-            self.revisit.clone_from(&self.busy);
+            self.visit_all(rows, now_ms);
         }
         self.key = key;
+    }
+
+    /// Schedules a visit of every database if its files expire earlier than was planned.
+    fn follow_retention(&mut self, rows: &mut Rows, now_ms: i64) {
+        let retention = self.manager.settings.get().backup_retention;
+        if retention < std::mem::replace(&mut self.retention, retention) {
+            self.visit_all(rows, now_ms);
+        }
+    }
+
+    fn visit_all(&mut self, rows: &mut Rows, now_ms: i64) {
+        for id in Vec::from_iter(rows.writer.manifest().databases.keys().copied()) {
+            rows.schedule(id, Some(now_ms));
+        }
+        self.revisit.clone_from(&self.busy);
+    }
+
+    /// Returns the time of the next visit if it isn't known yet when files expire. The schedule
+    /// outlasts this leader, so it must not record that they never do.
+    fn undecided_visit(&self, now_ms: i64) -> Option<i64> {
+        (self.retention.is_none()).then(|| now_ms.saturating_add(UNDECIDED_EVERY_MS))
     }
 
     fn next_due(&self, rows: &Rows, now_ms: i64) -> Option<Listed> {
@@ -181,7 +207,8 @@ impl Jobs {
                 let txid = listed.map(|upload| upload.txid).unwrap_or_default();
                 let is_purged = rows.get(id).is_some_and(|row| row.purged_ms.is_some());
                 let has_grown = txid > upkeep.newest || snapshot.is_some() || is_purged;
-                rows.schedule(id, has_grown.then_some(next_visit_ms).or(upkeep.next_ms));
+                let next_ms = has_grown.then_some(next_visit_ms).or(upkeep.next_ms);
+                rows.schedule(id, next_ms.or(self.undecided_visit(now_ms)));
                 if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.txid > txid) {
                     rows.record(id, Some(snapshot));
                 } else if upkeep.newest > txid && !backlog.contains(id) {
@@ -217,7 +244,7 @@ async fn visit(backup: NamedBackup) -> Result<Done, BackupError> {
     let stored = backup.listed.map(|upload| upload.txid).unwrap_or_default();
     let mut upkeep = maintain(
         &store,
-        &manager.backup.levels,
+        &manager.levels(),
         &backup.buffers,
         stored,
         manager.now_ms(),

@@ -344,6 +344,7 @@ impl Uploader {
             let what = "the list of databases has files that this node didn't store".to_owned();
             return Err(BackupError::Unknown { what });
         }
+        compactor.set_levels(self.manager.levels());
         if compactor
             .is_time_for_snapshot(writer.newest(), now_ms)
             .await

@@ -50,7 +50,7 @@ fn a_stale_secret_is_a_problem_and_a_refreshed_one_has_the_rotated_files() {
     let append = |name, text: &str| fs::write(first.path(name), read(&first, name) + text).unwrap();
     append("backup-key", &sqlrep_backup::generate_age_key());
     append("node-secret", "another secret of the nodes\n");
-    append("sqlrep.toml", "backup-retention = \"720h\"\n");
+    append("sqlrep.toml", "backup-snapshot-interval = \"720h\"\n");
     fs::write(
         first.path("users.json"),
         read(&first, "users.json").replace("ready", "ui"),
@@ -78,6 +78,18 @@ fn a_stale_secret_is_a_problem_and_a_refreshed_one_has_the_rotated_files() {
         &first.run(&["init", "secret", "--dir", &first.path("")]),
         "no identity",
     );
+}
+
+#[test]
+fn the_retention_of_init_applies_to_later_machines() {
+    let (mut first, mut second) = (Machine::new(), Machine::new());
+    let flags = ["--backup-retention", "30d", "--backup", &first.bucket()];
+    fails(&first.init(&flags[..2]), "needs --backup");
+    succeeds(first.init(&flags));
+    first.start(&[]);
+    second.join(&first);
+    let settings = succeeds(second.run(&["settings"]));
+    assert!(settings.contains("720h"), "{settings}");
 }
 
 #[test]

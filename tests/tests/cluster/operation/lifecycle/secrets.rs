@@ -67,7 +67,7 @@ fn a_repeated_init_names_what_another_secret_would_change() {
         ("admin-password", "another".to_owned()),
         (
             "sqlrep.toml",
-            first.read("sqlrep.toml") + "backup-retention = '9h'",
+            first.read("sqlrep.toml") + "backup-snapshot-interval = '9h'",
         ),
     ] {
         assert!(!second.init(&join).err.contains(name), "{name}");
