@@ -35,6 +35,16 @@ pub enum SqlFailure {
         /// The VFS error.
         source: VfsError,
     },
+    /// The database can't be opened, on any node. A request gets this as an SQL error instead, so
+    /// the message is replicated state and must never be reworded.
+    #[error(
+        "the schema of this database can't be opened: {reason}; load a corrected database, or \
+         raise any limit that the schema exceeds"
+    )]
+    Schema {
+        /// What is wrong with the schema.
+        reason: String,
+    },
     /// SQLite failed for a reason specific to this node.
     #[error("SQLite failed on this node (code {code}): {message}")]
     Sqlite {
@@ -68,7 +78,7 @@ impl SqlFailure {
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
-            Self::Setting { .. } | Self::Function { .. } => Retry::Useless,
+            Self::Setting { .. } | Self::Function { .. } | Self::Schema { .. } => Retry::Useless,
             Self::Connection { source, .. } => source.retry(),
             Self::Store { source } => source.retry(),
             Self::Sqlite { .. } | Self::Commit { .. } | Self::Panicked { .. } => Retry::Safe,

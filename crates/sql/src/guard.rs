@@ -10,6 +10,7 @@
 //! SQLite reports which statements would write.
 
 mod nested;
+mod targets;
 
 use crate::modules::{check_module, check_not_vector_storage};
 use crate::pragma::{self, PragmaAction, PragmaContext, Role};
@@ -66,6 +67,7 @@ pub(crate) struct Facts {
     changes: (bool, bool),
     /// Whether the statement is an ALTER TABLE.
     pub(crate) alters: bool,
+    pub(crate) creates_virtual_table: bool,
     /// Whether the first change to rows, which is the statement's own, is an UPDATE.
     updates: bool,
     /// Whether the statement may run an ON DELETE action of a foreign key.
@@ -89,6 +91,7 @@ struct State {
     /// Whether VACUUM is running, which may attach its temporary database.
     vacuum: bool,
     facts: Facts,
+    targets: Vec<targets::Target>,
     denial: Option<String>,
     /// The time zone scope, held while a client's statement is compiled or run.
     local_time: Option<LocalTimeScope>,
@@ -134,6 +137,7 @@ impl Guard {
             enclosed: false,
             vacuum: false,
             facts: Facts::default(),
+            targets: Vec::new(),
             denial: None,
             local_time: None,
             nested: None,
@@ -189,6 +193,7 @@ impl Guard {
         state.phase = Phase::Compile;
         self.enter_local_time(&mut state);
         state.facts = Facts::default();
+        state.targets.clear();
         state.denial = None;
     }
 
@@ -250,6 +255,9 @@ impl Guard {
         }
         if state.phase == Phase::Compile {
             state.facts.record(context);
+            if state.rules >= Rules::V11 && self.role != Role::Reader {
+                targets::record(&mut state.targets, context);
+            }
             if state.rules >= Rules::V6 && state.facts.record_procedure(context) {
                 return Authorization::Ignore;
             }
@@ -532,6 +540,9 @@ impl Facts {
             }
             A::Pragma { .. } | A::Transaction { .. } => self.needs_reauthorization = true,
             A::AlterTable { .. } => (self.changes_schema, self.alters) = (true, true),
+            A::CreateVtable { .. } => {
+                (self.changes_schema, self.creates_virtual_table) = (true, true);
+            }
             A::CreateView { view_name } | A::CreateTempView { view_name } => {
                 self.changes_schema = true;
                 self.temporary |= matches!(context.action, A::CreateTempView { .. });

@@ -7,6 +7,8 @@
 //!    statement opens a table, and never an EXPLAIN, whose listing points into the freed schema. So
 //!    the cache is flushed when the schema cookie changes, and an EXPLAIN is never cached.
 
+mod deadline;
+
 use crate::classify_error::{self, Halt, reject};
 use crate::compile;
 use crate::extensions::{self, Extensions};
@@ -15,18 +17,20 @@ use crate::memory;
 use crate::panics::catch_panic;
 use crate::pragma::{self, PragmaAction, Role};
 use crate::result_memory::ResultReservation;
+use crate::schema;
 use crate::step::{self, Arguments, Exceeded, ResultBudget, StepError};
 use crate::text;
 use crate::{
     Functions, Outcome, Reply, Request, Rules, Shape, SqlFailure, SqlSettings, Statement, Written,
 };
+use deadline::{Deadline, Until};
 use rusqlite::{Batch, ffi};
-use sqlrep_env::{Clock, Env, Lock, Moment};
+use sqlrep_env::{Env, Lock, Moment};
 use sqlrep_store::{Pin, Store, Version};
 use sqlrep_vfs::{Connection, ConnectionCounters, Kind, MemoryPool};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
 
 pub use rusqlite::InterruptHandle;
 
@@ -105,53 +109,6 @@ impl Default for ReadLimits {
     }
 }
 
-/// The deadline and cancellation state that the progress handler checks.
-struct Deadline {
-    clock: Arc<dyn Clock>,
-    until: Lock<Until>,
-    passed: AtomicBool,
-}
-
-#[derive(Clone, Default)]
-struct Until {
-    moment: Option<Moment>,
-    cancel: Cancel,
-}
-
-impl Deadline {
-    fn until(&self) -> MutexGuard<'_, Until> {
-        self.until.lock()
-    }
-
-    fn set(&self, until: Until) {
-        *self.until() = until;
-        self.passed.store(false, Ordering::Relaxed);
-    }
-
-    fn passed(&self) -> bool {
-        let until = self.until();
-        let late = until
-            .moment
-            .is_some_and(|moment| self.clock.now() >= moment);
-        let passed = late || until.cancel.is_cancelled();
-        if passed {
-            self.passed.store(true, Ordering::Relaxed);
-        }
-        passed
-    }
-
-    /// Returns the error for a read that timed out or was cancelled.
-    fn to_error(&self) -> Halt {
-        let cancelled = self.until().cancel.is_cancelled();
-        let text = if cancelled {
-            "interrupted"
-        } else {
-            "query timeout"
-        };
-        reject(ffi::SQLITE_INTERRUPT, text)
-    }
-}
-
 /// A read-only connection.
 pub struct Reader {
     connection: Connection,
@@ -175,7 +132,7 @@ impl Reader {
     ///
     /// [`SqlFailure::Connection`] if the connection cannot be opened.
     pub fn open(store: &Arc<Store>, env: &Env, settings: &SqlSettings) -> Result<Self, SqlFailure> {
-        Self::open_kind(store, env, settings, Kind::Reader)
+        Self::open_kind(store, env, settings, Kind::Reader, Rules::default())
     }
 
     /// Opens a reader that runs every request on the pinned version.
@@ -189,7 +146,7 @@ impl Reader {
         settings: &SqlSettings,
         pin: Arc<Pin>,
     ) -> Result<Self, SqlFailure> {
-        Self::open_kind(store, env, settings, Kind::ReaderAt(pin))
+        Self::open_kind(store, env, settings, Kind::ReaderAt(pin), Rules::default())
     }
 
     /// Registers application-defined functions with this reader.
@@ -225,18 +182,20 @@ impl Reader {
         self
     }
 
-    fn open_kind(
+    /// Opens a reader that accepts the same schemas as a release with `rules`.
+    pub(crate) fn open_kind(
         store: &Arc<Store>,
         env: &Env,
         settings: &SqlSettings,
         kind: Kind,
+        rules: Rules,
     ) -> Result<Self, SqlFailure> {
         settings.check()?;
-        let mut connection =
-            Connection::open(store, env, kind).map_err(|source| SqlFailure::Connection {
-                operation: "open a read connection",
-                source,
-            })?;
+        let opened = Connection::open_with(store, env, kind, schema::dialect(Role::Reader, rules));
+        let mut connection = opened.map_err(|source| SqlFailure::Connection {
+            operation: "open a read connection",
+            source,
+        })?;
         let guard = Guard::new(Role::Reader, settings, store.page_size().bytes());
         let deadline = Arc::new(Deadline {
             clock: env.clock.clone(),
@@ -245,7 +204,7 @@ impl Reader {
         });
         let own = deadline.clone();
         let set = |sqlite: &mut rusqlite::Connection| {
-            settings.apply(sqlite)?;
+            settings.apply(sqlite, rules)?;
             sqlite.execute_batch("PRAGMA query_only=ON")?;
             sqlite.progress_handler(PROGRESS_INTERVAL_STEPS, Some(move || own.passed()))?;
             guard.install(sqlite)
@@ -284,9 +243,17 @@ impl Reader {
     pub fn run(&mut self, request: &Request, limits: &ReadLimits) -> Result<Reply, SqlFailure> {
         self.guard.begin(request.transaction);
         self.serve(|reader| {
-            reader.begin(request)?;
             // A read never changes the counters.
             let carried = request.counters();
+            match reader.begin(request) {
+                Err(failure @ SqlFailure::Schema { .. }) => {
+                    let error = schema::request_error(&failure, Rules::default());
+                    let mut outcomes = vec![Outcome::Failed(error)];
+                    outcomes.extend(carried.map(Outcome::from_counters));
+                    return Ok(Reply { outcomes });
+                }
+                begun => begun?,
+            }
             reader.set_counters(carried.unwrap_or_default())?;
             reader.connection.meter().begin_request();
             reader.deadline.set(Until {
@@ -297,6 +264,11 @@ impl Reader {
             reply.outcomes.extend(carried.map(Outcome::from_counters));
             Ok(reply)
         })
+    }
+
+    /// Reads the schema, as every request does.
+    pub(crate) fn read_schema(&mut self) -> Result<(), SqlFailure> {
+        self.serve(Self::snapshot)
     }
 
     /// Runs `act`, then ends its transaction and returns its memory to the pool.
@@ -357,8 +329,14 @@ impl Reader {
         otherwise: impl Fn(&str) -> bool,
     ) -> Result<bool, SqlFailure> {
         self.guard.begin(transaction);
+        let texts = request.sql_statements();
+        let only_reads_by_text = || texts.iter().all(|one| text::only_reads(&one.sql));
         self.serve(|reader| {
-            reader.snapshot()?;
+            match reader.snapshot() {
+                // The connection that runs the request reports the error.
+                Err(SqlFailure::Schema { .. }) => return Ok(only_reads_by_text()),
+                begun => begun?,
+            }
             let meter = reader.connection.meter();
             meter.begin_request();
             let (result, exceeded) = meter.enforce(|| reader.check_each(request, what, otherwise));
@@ -369,8 +347,7 @@ impl Reader {
             reader.resume()?;
             // Classify the request by its text instead. The connection that runs the request will
             // report the memory error, unless it has more memory available.
-            let mut texts = request.sql_statements().iter();
-            Ok(texts.all(|one| text::only_reads(&one.sql)))
+            Ok(only_reads_by_text())
         })
     }
 
@@ -421,7 +398,7 @@ impl Reader {
             let mut cookie = sqlite.prepare_cached(SCHEMA_COOKIE)?;
             cookie.query_row([], |row| row.get(0))
         };
-        let cookie = begin().map_err(|error| self.local_failure(error))?;
+        let cookie = begin().map_err(|error| schema::attribute(self.local_failure(error)))?;
         if self.schema_cookie.replace(cookie) != Some(cookie) {
             sqlite.flush_prepared_statement_cache();
         }

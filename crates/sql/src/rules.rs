@@ -5,7 +5,7 @@
 //!
 //! A new version is needed whenever a statement would be rejected, allowed or computed differently,
 //! or an earlier release could not read an entry. Reads, and writes that only the leader executes,
-//! always use the latest rules.
+//! use the latest rules, with the exception that [`Rules::V11`] describes.
 
 /// A version of the execution rules. Later versions compare as greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,8 +47,12 @@ pub enum Rules {
     V9,
     /// A `vec0` table rejects a vector with NaN or infinity. A cluster whose members all support
     /// this version can expire idempotency keys by age.
-    #[default]
     V10,
+    /// A table that only has the name of a shadow table is an ordinary table, and a function may
+    /// have as many arguments as SQLite allows. Earlier releases can't open a schema that relies on
+    /// either, so page mode also waits for all members to support this version.
+    #[default]
+    V11,
 }
 
 impl Rules {
@@ -66,6 +70,7 @@ impl Rules {
             Self::V8 => 8,
             Self::V9 => 9,
             Self::V10 => 10,
+            Self::V11 => 11,
         }
     }
 
@@ -83,6 +88,7 @@ impl Rules {
             8 => Some(Self::V8),
             9 => Some(Self::V9),
             10 => Some(Self::V10),
+            11 => Some(Self::V11),
             _ => None,
         }
     }

@@ -3,12 +3,16 @@
 //!
 //! Per-read limits may differ between nodes and are in [`ReadLimits`](crate::ReadLimits).
 
-use crate::SqlFailure;
+use crate::{Rules, SqlFailure};
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 use serde::{Deserialize, Serialize};
 use sqlrep_vfs::LocalTime;
 use std::collections::BTreeMap;
+
+/// The highest value of `function_arguments_max`. Earlier releases reject settings with a higher
+/// one, so since [`Rules::V11`] this value stands for SQLite's own limit.
+const FUNCTION_ARGUMENTS_MAX: u32 = 127;
 
 /// Cluster-wide SQL settings (safety rule 36: replies and failures).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +34,8 @@ pub struct SqlSettings {
     pub compound_select_max: u32,
     /// Maximum number of instructions in a compiled statement.
     pub vdbe_operations_max: u32,
-    /// Maximum number of arguments of a function.
+    /// Maximum number of arguments of a function. The highest value, 127, selects SQLite's own
+    /// limit of 1,000.
     pub function_arguments_max: u32,
     /// Maximum length of a LIKE or GLOB pattern in bytes.
     pub like_pattern_bytes_max: u32,
@@ -66,7 +71,7 @@ impl Default for SqlSettings {
             expression_depth_max: 1_000,
             compound_select_max: 500,
             vdbe_operations_max: 10_000_000,
-            function_arguments_max: 127,
+            function_arguments_max: FUNCTION_ARGUMENTS_MAX,
             like_pattern_bytes_max: 50_000,
             variables_max: 32_766,
             trigger_depth_max: 1_000,
@@ -155,7 +160,7 @@ impl SqlSettings {
                 "function_arguments_max",
                 self.function_arguments_max.into(),
                 8,
-                127,
+                FUNCTION_ARGUMENTS_MAX.into(),
             ),
             (
                 "like_pattern_bytes_max",
@@ -185,7 +190,11 @@ impl SqlSettings {
 
     /// Applies the settings to a new connection. The VFS has already applied the settings that page
     /// capture depends on.
-    pub(crate) fn apply(&self, sqlite: &rusqlite::Connection) -> rusqlite::Result<()> {
+    pub(crate) fn apply(
+        &self,
+        sqlite: &rusqlite::Connection,
+        rules: Rules,
+    ) -> rusqlite::Result<()> {
         let switches = [
             (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, self.foreign_keys),
             (DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true),
@@ -197,14 +206,18 @@ impl SqlSettings {
         for (config, on) in switches {
             sqlite.set_db_config(config, on)?;
         }
-        for (limit, value) in self.limits() {
+        for (limit, value) in self.limits(rules) {
             sqlite.set_limit(limit, i32::try_from(value).unwrap_or(i32::MAX))?;
         }
         let recursive = self.recursive_triggers;
         sqlite.execute_batch(&format!("PRAGMA recursive_triggers={recursive}"))
     }
 
-    fn limits(&self) -> [(Limit, u32); 11] {
+    fn limits(&self, rules: Rules) -> [(Limit, u32); 11] {
+        let function_arguments_max = match self.function_arguments_max {
+            FUNCTION_ARGUMENTS_MAX if rules >= Rules::V11 => 1_000,
+            lower => lower,
+        };
         [
             (Limit::SQLITE_LIMIT_LENGTH, self.value_bytes_max),
             (Limit::SQLITE_LIMIT_SQL_LENGTH, self.sql_bytes_max),
@@ -215,10 +228,7 @@ impl SqlSettings {
                 self.compound_select_max,
             ),
             (Limit::SQLITE_LIMIT_VDBE_OP, self.vdbe_operations_max),
-            (
-                Limit::SQLITE_LIMIT_FUNCTION_ARG,
-                self.function_arguments_max,
-            ),
+            (Limit::SQLITE_LIMIT_FUNCTION_ARG, function_arguments_max),
             (
                 Limit::SQLITE_LIMIT_LIKE_PATTERN_LENGTH,
                 self.like_pattern_bytes_max,

@@ -29,6 +29,7 @@ mod procedure;
 mod replay;
 mod reset;
 mod savepoints;
+mod schema;
 mod shared;
 mod statement;
 mod statement_reuse;
@@ -44,8 +45,9 @@ use crate::budget::Budget;
 use crate::classify_error::{self, Halt, reject};
 use crate::compile;
 use crate::extensions::Extensions;
-use crate::guard::{Facts, Guard, vacuum_not_alone_message};
+use crate::guard::{Facts, Guard, SavepointStep, vacuum_not_alone_message};
 use crate::nondeterminism::RowidMonitor;
+use crate::shadow_tables::VirtualTables;
 use crate::step::{self, Arguments, ResultBudget};
 use crate::vacuum::is_vacuum;
 use crate::{
@@ -119,6 +121,9 @@ struct WriterState {
     /// Whether other nodes execute the same statements.
     replayed: bool,
     rules: Rules,
+    /// The reason why the schema can't be opened. The connection is then only a placeholder, and
+    /// every request fails without using it.
+    schema_problem: Option<String>,
     guard: Guard,
     extensions: Option<Extensions>,
     budget: Budget,
@@ -142,6 +147,8 @@ struct WriterState {
     /// Caches the properties of the schema that prevent sharing. Reset to `None` when the schema
     /// may have changed.
     obstacles: Option<shared::Obstacles>,
+    /// Caches the virtual tables in the same way.
+    virtual_tables: Option<VirtualTables>,
     /// Whether TEMP tables, views or triggers may exist.
     temporary: bool,
     result_budget: ResultBudget,
@@ -238,7 +245,7 @@ impl Writer {
 
     /// Like [`begin_entry`](Self::begin_entry), for an entry that was proposed under `rules`.
     pub fn begin_entry_under(&mut self, rules: Rules) {
-        self.select_built_ins(rules);
+        self.select_dialect(rules);
         self.set_rules(rules);
         let state = &mut self.state;
         let each = state.settings.reply_bytes_max;
@@ -431,7 +438,11 @@ impl WriterState {
                     &statement.sql,
                     state.rules,
                 );
-                next.map_err(|error| state.classify(connection, error))
+                let next = next.map_err(|error| state.classify(connection, error))?;
+                if let Some((one, facts)) = &next {
+                    state.check_targets(connection, one, facts)?;
+                }
+                Ok(next)
             })?;
             let Some((mut one, facts)) = next else {
                 break;
@@ -454,7 +465,10 @@ impl WriterState {
                 counters,
             };
             let result = self.run_statement(&mut one, &mut call);
-            if facts.changes_schema || vacuum {
+            // What is cached about shadow tables must not survive a change that is undone.
+            let may_revert_schema = self.rules >= Rules::V11
+                && matches!(facts.savepoint, Some(SavepointStep::RollBackTo(_)));
+            if facts.changes_schema || vacuum || may_revert_schema {
                 self.clear_cache(connection);
             }
             last = Some(result?);
@@ -482,6 +496,7 @@ impl WriterState {
         self.cached_facts.clear();
         self.cached_bytes = 0;
         self.obstacles = None;
+        self.virtual_tables = None;
         connection.sqlite().flush_prepared_statement_cache();
     }
 

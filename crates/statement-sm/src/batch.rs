@@ -251,6 +251,8 @@ mod tests {
         assert_eq!(batch.encode()[..], [&[8], &expected[1..]].concat());
         batch.rules = Rules::V9;
         assert_eq!(batch.encode()[..], [&[9], &expected[1..]].concat());
+        batch.rules = Rules::V11;
+        assert_eq!(batch.encode()[..], [&[11], &expected[1..]].concat());
     }
 
     proptest! {

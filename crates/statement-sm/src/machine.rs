@@ -85,7 +85,11 @@ impl StatementMachine {
         let root = self.clone();
         let common = move || {
             let provider = root.rules_provider().clone();
-            provider().max(Some(rules))
+            // While a member is down, its release may be unknown. The rules under which the default
+            // database has run are still supported by all members.
+            let metadata = ModeMetadata::decode(&root.replica.mode_metadata());
+            let in_use = metadata.map_or(rules, |metadata| metadata.rules.max(rules));
+            provider().max(Some(in_use))
         };
         Ok(Arc::new(Self {
             apply: Lock::new(Apply::begin(replica.clone(), (*settings).clone(), metadata)),

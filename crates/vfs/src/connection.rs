@@ -9,8 +9,10 @@ use crate::main_file::Role;
 use crate::memory_pool::MemoryPool;
 use crate::meter::{Allowance, Meter};
 use crate::observer::CommitObserver;
+use crate::page_source::PageSource;
 use crate::reader::Reader;
 use crate::register::{MAIN_FILE, Registration};
+use crate::settings::Dialect;
 use crate::writer::Writer;
 use crate::{allocator, local_time, locale, math, nested_writes, pages, random, settings};
 use rusqlite::{InterruptHandle, OpenFlags};
@@ -45,6 +47,10 @@ pub enum Kind {
     ReaderAt(Arc<Pin>),
     /// Writes on top of the pinned version. No other connection ever sees the changes.
     Private(Arc<Pin>),
+    /// Like `ReaderAt`, on pages that aren't an applied state of the store.
+    ReaderOn(Arc<dyn PageSource>),
+    /// Like `Private`, on pages that aren't an applied state of the store.
+    PrivateOn(Arc<dyn PageSource>),
 }
 
 impl fmt::Debug for Kind {
@@ -54,13 +60,18 @@ impl fmt::Debug for Kind {
             Self::Reader => "Reader",
             Self::ReaderAt(_) => "ReaderAt",
             Self::Private(_) => "Private",
+            Self::ReaderOn(_) => "ReaderOn",
+            Self::PrivateOn(_) => "PrivateOn",
         })
     }
 }
 
 impl Kind {
     fn writes(&self) -> bool {
-        matches!(self, Self::Writer { .. } | Self::Private(_))
+        matches!(
+            self,
+            Self::Writer { .. } | Self::Private(_) | Self::PrivateOn(_)
+        )
     }
 
     /// Whether other nodes run the same statements.
@@ -68,7 +79,7 @@ impl Kind {
         match self {
             Self::Writer { normalize_version } => *normalize_version,
             Self::Private(_) => true,
-            Self::Reader | Self::ReaderAt(_) => false,
+            Self::Reader | Self::ReaderAt(_) | Self::ReaderOn(_) | Self::PrivateOn(_) => false,
         }
     }
 
@@ -80,6 +91,8 @@ impl Kind {
             Self::Private(pin) => Role::Writer(Writer::private(context, pin)),
             Self::Reader => Role::Reader(Reader::Newest { pinned: None }),
             Self::ReaderAt(pin) => Role::Reader(Reader::At(pin)),
+            Self::ReaderOn(source) => Role::Reader(Reader::At(source)),
+            Self::PrivateOn(source) => Role::Writer(Writer::private(context, source)),
         }
     }
 }
@@ -110,10 +123,14 @@ impl Connection {
     ///
     /// Returns errors from SQLite and from the store.
     pub fn open(store: &Arc<Store>, env: &Env, kind: Kind) -> Result<Self, VfsError> {
-        Self::open_with(store, env, kind, BuiltIns::All)
+        let dialect = Dialect {
+            built_ins: BuiltIns::All,
+            is_defensive: kind.writes(),
+        };
+        Self::open_with(store, env, kind, dialect)
     }
 
-    /// Like [`open`](Self::open), but with only a part of the built-in extensions.
+    /// Like [`open`](Self::open), but with a choice of the dialect.
     ///
     /// # Errors
     ///
@@ -122,10 +139,10 @@ impl Connection {
         store: &Arc<Store>,
         env: &Env,
         kind: Kind,
-        built_ins: BuiltIns,
+        dialect: Dialect,
     ) -> Result<Self, VfsError> {
         allocator::install();
-        let open = || Self::open_once(store, env, kind.clone(), built_ins);
+        let open = || Self::open_once(store, env, kind.clone(), dialect);
         match kind.is_replayed() {
             true => locale::open_with_stable_marker(open),
             false => open(),
@@ -136,7 +153,7 @@ impl Connection {
         store: &Arc<Store>,
         env: &Env,
         kind: Kind,
-        built_ins: BuiltIns,
+        dialect: Dialect,
     ) -> Result<Self, VfsError> {
         local_time::install();
         let context = Arc::new(Context::new(store, env));
@@ -151,8 +168,8 @@ impl Connection {
         let configure = |sqlite| {
             let counters = Counters::default();
             // SQLite recognizes shadow tables only if their module precedes the schema.
-            built_in::install(&sqlite, built_ins, &partial_write)?;
-            settings::apply(&sqlite, &context, writes)?;
+            built_in::install(&sqlite, dialect.built_ins, &partial_write)?;
+            settings::apply(&sqlite, &context, writes, dialect)?;
             random::install(&sqlite, &context)?;
             math::install(&sqlite, &host_math)?;
             pages::install(&sqlite, context.page_size().bytes(), writes)?;

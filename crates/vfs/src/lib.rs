@@ -116,6 +116,7 @@ mod memory_pool;
 mod meter;
 mod nested_writes;
 mod observer;
+mod page_source;
 mod pages;
 mod pragma;
 mod random;
@@ -150,7 +151,8 @@ pub use math::add_math_functions;
 pub use memory_pool::MemoryPool;
 pub use meter::{MemoryExceeded, Meter, read_value};
 pub use observer::{Commit, CommitObserver};
-pub use settings::PRAGMAS;
+pub use page_source::PageSource;
+pub use settings::{Dialect, PRAGMAS};
 pub use writer::PAGE_ONE_VERSION;
 
 /// The SQLite binding that sqlrep uses. An application must not link a second copy.

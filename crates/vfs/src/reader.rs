@@ -2,7 +2,8 @@
 
 use crate::code::Code;
 use crate::context::Context;
-use sqlrep_store::{PageCount, PageNumber, Pin, PinKind, StoreError};
+use crate::page_source::{PageSource, read_from};
+use sqlrep_store::{PageCount, PageNumber, Pin, PinKind};
 use std::sync::Arc;
 
 /// The version that a reader sees.
@@ -12,7 +13,7 @@ pub(crate) enum Reader {
     /// Invariant: `pinned` is set while the lock is SHARED, so a transaction sees a single version.
     Newest { pinned: Option<Pin> },
     /// A fixed version.
-    At(Arc<Pin>),
+    At(Arc<dyn PageSource>),
 }
 
 impl Reader {
@@ -36,16 +37,16 @@ impl Reader {
 
     /// Calls `act` with the pinned version. SQLite reads the header once without a lock when it
     /// opens the file; that read uses a temporary pin on the latest version.
-    fn with_pin<T>(&self, context: &Context, act: impl FnOnce(&Pin) -> T) -> T {
+    fn with_pin<T>(&self, context: &Context, act: impl FnOnce(&dyn PageSource) -> T) -> T {
         match self {
-            Self::At(pin) => act(pin),
+            Self::At(source) => act(&**source),
             Self::Newest { pinned: Some(pin) } => act(pin),
             Self::Newest { pinned: None } => act(&context.store().pin(PinKind::Sql)),
         }
     }
 
     pub(crate) fn count(&self, context: &Context) -> PageCount {
-        self.with_pin(context, |pin| pin.end().pages)
+        self.with_pin(context, |pin| pin.page_count())
     }
 
     pub(crate) fn read(
@@ -55,21 +56,7 @@ impl Reader {
         offset: usize,
         buf: &mut [u8],
     ) -> Result<(), Code> {
-        let read = self.with_pin(context, |pin| read_pinned(pin, page, offset, buf))?;
+        let read = self.with_pin(context, |pin| read_from(pin, page, offset, buf))?;
         read.map_err(|error| context.record_store_error(error, Code::READ))
     }
-}
-
-/// Reads a page of a pinned version; a page past its end is a short read.
-pub(crate) fn read_pinned(
-    pin: &Pin,
-    page: PageNumber,
-    offset: usize,
-    buf: &mut [u8],
-) -> Result<Result<(), StoreError>, Code> {
-    if page.get() > pin.end().pages.0 {
-        buf.fill(0);
-        return Err(Code::SHORT_READ);
-    }
-    Ok(pin.read(page, offset, buf))
 }

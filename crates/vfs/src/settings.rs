@@ -3,14 +3,23 @@
 //! The settings make the pager write pages as page capture requires, and harden the connection
 //! against untrusted SQL. The authorizer in `sqlrep-sql` decides which SQL clients may run.
 
+use crate::BuiltIns;
 use crate::context::Context;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Result};
 
+/// The options that must be chosen before a connection reads the schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Dialect {
+    /// The built-in extensions.
+    pub built_ins: BuiltIns,
+    /// Whether SQLite protects shadow tables. It recognizes them only by their names, so it also
+    /// rejects writes to some ordinary tables, and a schema with a trigger on such a table.
+    pub is_defensive: bool,
+}
+
 /// Initial values of the connection options. Foreign keys may be enabled later.
-const CONFIG: [(DbConfig, bool); 7] = [
-    // Prevents SQL from writing to the schema table, shadow tables and raw pages.
-    (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true),
+const CONFIG: [(DbConfig, bool); 6] = [
     // Full-text search in views and triggers needs this. It gives a client no new abilities: the
     // authorizer checks views and triggers too, and whatever could reach outside the database is
     // marked as direct-only.
@@ -34,7 +43,13 @@ pub const PRAGMAS: [(&str, &str, &str); 4] = [
 ];
 
 /// Configures a new connection.
-pub(crate) fn apply(sqlite: &Connection, context: &Context, writes: bool) -> Result<()> {
+pub(crate) fn apply(
+    sqlite: &Connection,
+    context: &Context,
+    writes: bool,
+    dialect: Dialect,
+) -> Result<()> {
+    sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, dialect.is_defensive)?;
     for (config, on) in CONFIG {
         sqlite.set_db_config(config, on)?;
     }

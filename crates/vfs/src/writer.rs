@@ -14,10 +14,10 @@ use crate::error::Refusal;
 use crate::images::{Images, StoredImage};
 use crate::layer::{Layer, Location};
 use crate::observer::Commit;
-use crate::reader::read_pinned;
+use crate::page_source::{PageSource, read_from};
 use sqlrep_file_format::header::{CHANGE_COUNTER, PAGE_COUNT, SQLITE_VERSION};
 use sqlrep_file_format::page::set_u32;
-use sqlrep_store::{Image, PageCount, PageNumber, Pin, StoreError, Version};
+use sqlrep_store::{Image, PageCount, PageNumber, StoreError, Version};
 use std::sync::Arc;
 
 /// The value that a normalizing writer stores in bytes 96 to 99 of page 1 instead of SQLite's
@@ -31,9 +31,12 @@ enum Base {
     Newest {
         locked: Option<(Version, PageCount)>,
     },
-    /// A pinned version plus the changes of this connection's earlier transactions, which are never
+    /// A fixed version plus the changes of this connection's earlier transactions, which are never
     /// published.
-    Private { pin: Arc<Pin>, overlay: Layer },
+    Private {
+        source: Arc<dyn PageSource>,
+        overlay: Layer,
+    },
 }
 
 /// The state of a write connection's main file.
@@ -55,9 +58,9 @@ impl Writer {
         Self::on(Base::Newest { locked: None }, context, normalize_version)
     }
 
-    pub(crate) fn private(context: &Context, pin: Arc<Pin>) -> Self {
-        let overlay = Layer::over(pin.end().pages);
-        Self::on(Base::Private { pin, overlay }, context, false)
+    pub(crate) fn private(context: &Context, source: Arc<dyn PageSource>) -> Self {
+        let overlay = Layer::over(source.page_count());
+        Self::on(Base::Private { source, overlay }, context, false)
     }
 
     fn on(base: Base, context: &Context, normalize_version: bool) -> Self {
@@ -154,11 +157,11 @@ impl Writer {
         let read = match &self.base {
             Base::Newest { .. } if page.get() > self.base_count(context).0 => return past_end(buf),
             Base::Newest { .. } => context.store().read_newest(page, offset, buf),
-            Base::Private { pin, overlay } => match overlay.locate(page) {
+            Base::Private { source, overlay } => match overlay.locate(page) {
                 Location::Here(stored) => return self.copy(context, page, stored, (offset, buf)),
                 Location::Zeros => return copy(&self.zeros, offset, buf),
                 Location::PastEnd => return past_end(buf),
-                Location::Below => read_pinned(pin, page, offset, buf)?,
+                Location::Below => read_from(&**source, page, offset, buf)?,
             },
         };
         read.map_err(|error| context.record_store_error(error, Code::READ))

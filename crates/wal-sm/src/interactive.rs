@@ -128,6 +128,11 @@ impl Interactive for PageEpoch {
         let stop = Stop::default();
         match self.begin_transaction(stop.clone()) {
             Ok(()) => Ok(Arc::new(StopHandle(stop))),
+            Err(failure @ SqlFailure::Schema { .. }) => {
+                self.trim();
+                let what = failure.to_string();
+                Err(WriteError::Unsupported { what })
+            }
             Err(failure) => Err(self.fail_request(failure)),
         }
     }

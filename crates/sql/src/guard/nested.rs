@@ -54,6 +54,13 @@ impl Guard {
             // SQLite compiles an ignored BEGIN or COMMIT to a statement without effect.
             AuthAction::Transaction { .. } => return Some(Authorization::Ignore),
             AuthAction::Savepoint { .. } => return Some(Authorization::Allow),
+            // As in SQLite's defensive mode. Readers rely on this value to notice a new schema.
+            AuthAction::Pragma {
+                pragma_name,
+                pragma_value: Some(_),
+            } if pragma_name.eq_ignore_ascii_case("schema_version") => {
+                return Some(Authorization::Ignore);
+            }
             AuthAction::Pragma {
                 pragma_name,
                 pragma_value: value @ Some(_),

@@ -2,8 +2,8 @@
 //! rule 38: counters). They start at zero, or at the values that the request carries.
 
 use super::{StatementCall, WriterState};
-use crate::{ConnectionCounters, Outcome, Reply, Request, Rules, SqlFailure};
-use sqlrep_vfs::Connection;
+use crate::{ConnectionCounters, Outcome, Reply, Request, Rules, SqlFailure, schema};
+use sqlrep_vfs::{Connection, VfsError};
 
 /// The origin of the writer's counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +14,11 @@ pub(super) enum CounterSource {
     Request,
     /// The running call of a session carries its connection's counters.
     Call,
+}
+
+/// Setting the counters runs a statement, which is the first to need a schema that was reloaded.
+fn counters_failure(operation: &'static str, source: VfsError) -> SqlFailure {
+    schema::attribute(SqlFailure::Connection { operation, source })
 }
 
 impl WriterState {
@@ -33,10 +38,7 @@ impl WriterState {
             None => (CounterSource::Zero, connection.reset_counters()),
         };
         self.counter_source = source;
-        result.map_err(|source| SqlFailure::Connection {
-            operation: "begin a request",
-            source,
-        })
+        result.map_err(|source| counters_failure("begin a request", source))
     }
 
     pub(super) fn set_counters(
@@ -46,10 +48,7 @@ impl WriterState {
     ) -> Result<(), SqlFailure> {
         self.guard.enter_internal();
         let result = connection.set_counters(counters);
-        result.map_err(|source| SqlFailure::Connection {
-            operation: "set the counters",
-            source,
-        })
+        result.map_err(|source| counters_failure("set the counters", source))
     }
 
     /// Appends the counters to the reply of a request that carried them.

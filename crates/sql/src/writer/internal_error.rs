@@ -7,11 +7,14 @@
 //!
 //! The replication layer must check whether the other nodes got the same result
 //! ([`Writer::take_internal_error`]).
+//!
+//! A schema that can't be opened ends a request in the same way. It has the same effect on every
+//! node, so its error names the cause, and needs no such check.
 
 use super::{Writer, WriterState};
 use crate::panics::catch_panic;
 use crate::reply::INTERNAL_ERROR;
-use crate::{SqlError, SqlFailure};
+use crate::{SqlError, SqlFailure, schema};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
@@ -28,9 +31,7 @@ impl Writer {
         &mut self,
         act: impl FnOnce(&mut WriterState, &Connection) -> Result<T, SqlFailure>,
     ) -> Result<T, SqlFailure> {
-        if let Some(failure) = self.open_failure.take() {
-            return Err(failure);
-        }
+        self.check_open()?;
         let Self {
             connection, state, ..
         } = self;
@@ -46,15 +47,21 @@ impl Writer {
             SqlFailure::Sqlite { code, .. } => {
                 code & 0xff != ffi::SQLITE_INTERRUPT && !self.state.budget.is_stopped()
             }
-            SqlFailure::Panicked { .. } => true,
+            SqlFailure::Panicked { .. } | SqlFailure::Schema { .. } => true,
             _ => false,
         }
     }
 
-    /// Replaces the failed connection. The returned error does not include the cause, so that it is
-    /// identical on every node.
+    /// Replaces the failed connection. The returned error does not include a node-local cause, so
+    /// that it is identical on every node.
     pub(super) fn reopen(&mut self, failure: &SqlFailure) -> Result<SqlError, SqlFailure> {
-        self.replace_connection()?;
+        // A new connection would find the same problem again.
+        if self.state.schema_problem.is_none() {
+            self.replace_connection()?;
+        }
+        if let SqlFailure::Schema { .. } = failure {
+            return Ok(schema::request_error(failure, self.state.rules));
+        }
         self.internal_error = Some(failure.to_string());
         Ok(SqlError {
             code: ffi::SQLITE_INTERNAL,

@@ -1,18 +1,20 @@
 //! Opens the writer's connection, for statement mode or for page mode.
 
 use super::foreign_keys::ForeignKeys;
+use super::schema::find_obstacle;
 use super::{RowidMonitor, STATEMENT_CACHE_CAPACITY, Savepoints, TextFlags, Writer, WriterState};
 use crate::budget::{Budget, CancelCheck, Stop};
 use crate::extensions::Extensions;
 use crate::guard::{Guard, VERSION_FUNCTIONS, version_function};
 use crate::pragma::Role;
+use crate::schema::{attribute, dialect};
 use crate::step::ResultBudget;
 use crate::{Functions, Rules, SqlFailure, SqlSettings, classify_error};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::Action;
 use sqlrep_env::{Env, Moment};
 use sqlrep_store::Store;
-use sqlrep_vfs::{BuiltIns, CommitObserver, Connection, Kind};
+use sqlrep_vfs::{CommitObserver, Connection, Kind};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +31,8 @@ pub(super) struct OpenParameters {
     pub(super) stop: Stop,
     pub(super) functions: Functions,
     pub(super) observer: Option<Arc<dyn CommitObserver>>,
-    pub(super) built_ins: BuiltIns,
+    /// The rules that determine the dialect.
+    pub(super) rules: Rules,
     pub(super) cancel_check: Option<CancelCheck>,
 }
 
@@ -40,7 +43,8 @@ impl fmt::Debug for Writer {
 }
 
 impl Writer {
-    /// Opens the writer of `store` for statement mode. A store has at most one writer.
+    /// Opens the writer of `store` for statement mode. A store has at most one writer. If the
+    /// schema can't be opened, the writer fails each request with an SQL error.
     ///
     /// # Errors
     ///
@@ -70,8 +74,10 @@ impl Writer {
     ///
     /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
     pub fn with_functions(mut self, functions: &Functions) -> Result<Self, SqlFailure> {
-        self.state.extensions =
-            Extensions::install(functions, &mut self.connection, &self.state.guard)?;
+        if self.state.schema_problem.is_none() {
+            self.state.extensions =
+                Extensions::install(functions, &mut self.connection, &self.state.guard)?;
+        }
         self.parameters.functions = functions.clone();
         Ok(self)
     }
@@ -113,7 +119,7 @@ impl Writer {
         Self::open_kind(store, env, settings, (kind, role), stop)
     }
 
-    pub(super) fn open_kind(
+    pub(crate) fn open_kind(
         store: &Arc<Store>,
         env: &Env,
         settings: &SqlSettings,
@@ -130,7 +136,7 @@ impl Writer {
             functions: Functions::default(),
             observer: None,
             cancel_check: None,
-            built_ins: built_ins(role, Rules::default()),
+            rules: Rules::default(),
         };
         let (connection, state) = parameters.open()?;
         Ok(Self {
@@ -143,54 +149,86 @@ impl Writer {
         })
     }
 
-    /// Replaces the connection if `rules` require other extensions. SQLite can't unregister them
-    /// without a trace, and an entry must run as it did in the release that proposed it.
-    pub(super) fn select_built_ins(&mut self, rules: Rules) {
-        let wanted = built_ins(self.parameters.role, rules);
-        let before = std::mem::replace(&mut self.parameters.built_ins, wanted);
+    /// Replaces the connection if `rules` require another dialect. SQLite can't unregister
+    /// extensions without a trace, and an entry must run as it did in the release that proposed it.
+    pub(super) fn select_dialect(&mut self, rules: Rules) {
+        let role = self.parameters.role;
+        let before = std::mem::replace(&mut self.parameters.rules, rules);
         self.open_failure = None;
-        if before != wanted
+        if dialect(role, before) != dialect(role, rules)
             && let Err(failure) = self.replace_connection()
         {
-            self.parameters.built_ins = before;
+            self.parameters.rules = before;
             self.open_failure = Some(failure);
         }
     }
 }
 
-fn built_ins(role: Role, rules: Rules) -> BuiltIns {
-    match role {
-        _ if rules < Rules::V7 => BuiltIns::None,
-        Role::Writer if rules == Rules::V7 => BuiltIns::DeterministicV7,
-        Role::Writer if rules < Rules::V10 => BuiltIns::DeterministicV8,
-        Role::Writer => BuiltIns::Deterministic,
-        _ => BuiltIns::All,
-    }
-}
-
 impl OpenParameters {
+    /// Opens a connection. If the schema prevents that, returns a placeholder and the reason.
     pub(super) fn open(&self) -> Result<(Connection, WriterState), SqlFailure> {
-        let (env, settings) = (&self.env, &self.settings);
-        let opened = Connection::open_with(&self.store, env, self.kind.clone(), self.built_ins);
-        let mut connection = opened.map_err(|source| SqlFailure::Connection {
+        match self.connect_writer().map_err(attribute) {
+            Ok(mut connection) => {
+                let mut state = self.configure(&mut connection)?;
+                state.extensions =
+                    Extensions::install(&self.functions, &mut connection, &state.guard)?;
+                Ok((connection, state))
+            }
+            Err(SqlFailure::Schema { reason }) => {
+                // A reader doesn't need the schema until its first query.
+                let mut placeholder = self.connect(Kind::Reader)?;
+                let mut state = self.configure(&mut placeholder)?;
+                state.schema_problem = Some(reason);
+                Ok((placeholder, state))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn connect(&self, kind: Kind) -> Result<Connection, SqlFailure> {
+        let dialect = dialect(self.role, self.rules);
+        let opened = Connection::open_with(&self.store, &self.env, kind, dialect);
+        opened.map_err(|source| SqlFailure::Connection {
             operation: "open the write connection",
             source,
-        })?;
+        })
+    }
+
+    /// Opens a write connection, which reads the schema.
+    fn connect_writer(&self) -> Result<Connection, SqlFailure> {
+        let connection = self.connect(self.kind.clone())?;
+        if self.rules < Rules::V11 {
+            return Ok(connection);
+        }
+        let found = connection
+            .meter()
+            .count(|| find_obstacle(connection.sqlite()));
+        if let Some(source) = connection.take_store_error() {
+            return Err(SqlFailure::Store { source });
+        }
+        match found.map_err(sqlite_failure)? {
+            Some(reason) => Err(SqlFailure::Schema { reason }),
+            None => Ok(connection),
+        }
+    }
+
+    fn configure(&self, connection: &mut Connection) -> Result<WriterState, SqlFailure> {
+        let (env, settings) = (&self.env, &self.settings);
         connection.set_transaction_pages_max(settings.transaction_pages_max);
         connection.set_commit_observer(self.observer.clone());
         connection.set_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         let sqlite = connection.sqlite_mut();
         let page_bytes = self.store.page_size().bytes();
         let guard = Guard::new(self.role, settings, page_bytes);
-        let installed =
-            WriterState::install(sqlite, env, settings, (self.role, guard), self.stop.clone());
-        let mut state = installed.map_err(|error| {
-            let (code, message) = classify_error::code_and_message(error);
-            SqlFailure::Sqlite { code, message }
-        })?;
-        state.extensions = Extensions::install(&self.functions, &mut connection, &state.guard)?;
-        Ok((connection, state))
+        settings.apply(sqlite, self.rules).map_err(sqlite_failure)?;
+        WriterState::install(sqlite, env, settings, (self.role, guard), self.stop.clone())
+            .map_err(sqlite_failure)
     }
+}
+
+fn sqlite_failure(error: rusqlite::Error) -> SqlFailure {
+    let (code, message) = classify_error::code_and_message(error);
+    SqlFailure::Sqlite { code, message }
 }
 
 impl WriterState {
@@ -201,7 +239,6 @@ impl WriterState {
         (role, guard): (Role, Guard),
         stop: Stop,
     ) -> rusqlite::Result<Self> {
-        settings.apply(sqlite)?;
         let replayed = role == Role::Writer;
         for (name, arguments) in VERSION_FUNCTIONS.into_iter().filter(|_| replayed) {
             // Override these functions, because a column default can call them without
@@ -225,6 +262,7 @@ impl WriterState {
         Ok(Self {
             replayed,
             rules: Rules::default(),
+            schema_problem: None,
             guard,
             extensions: None,
             budget,
@@ -240,6 +278,7 @@ impl WriterState {
             drops: super::DropWarnings::default(),
             shares: false,
             obstacles: None,
+            virtual_tables: None,
             temporary: false,
             result_budget: ResultBudget {
                 rows: 0,

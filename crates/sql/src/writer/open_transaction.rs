@@ -43,9 +43,19 @@ impl OpenTransaction {
     ///
     /// # Errors
     ///
-    /// Returns node-local failures.
+    /// Returns node-local failures, and [`SqlFailure::Schema`], after which the writer remains
+    /// usable.
     pub fn begin(writer: &mut Writer, stop: Stop) -> Result<Self, SqlFailure> {
+        let begun = Self::try_begin(writer, stop);
+        if let Err(failure @ SqlFailure::Schema { .. }) = &begun {
+            writer.reopen(failure)?;
+        }
+        begun
+    }
+
+    fn try_begin(writer: &mut Writer, stop: Stop) -> Result<Self, SqlFailure> {
         writer.discard_extension_state()?;
+        writer.check_open()?;
         let context = ExecutionContext {
             now: UnixMillis(0),
             seed: 0,
@@ -208,7 +218,7 @@ impl OpenTransaction {
             }
             Err(Halt::Rejected(error)) => {
                 if writer.connection.sqlite().is_autocommit() {
-                    self.end(writer);
+                    self.abort(writer)?;
                 }
                 Ok(Err(error))
             }

@@ -59,7 +59,12 @@ impl WriterState {
         let total = connection.total_changes();
         let nested_writes = connection.nested_writes();
         let result = self.step_statement(statement, call, total);
-        let function_wrote = reads && connection.nested_writes() != nested_writes;
+        let has_nested_write = connection.nested_writes() != nested_writes;
+        if has_nested_write {
+            // A function of an extension may have created a virtual table.
+            self.virtual_tables = None;
+        }
+        let function_wrote = reads && has_nested_write;
         self.flags.function_wrote |= function_wrote;
         self.flags.may_write |= function_wrote;
         self.flags.may_write_main |= function_wrote;
@@ -171,6 +176,7 @@ impl WriterState {
             state.classify_result(connection, result, within_budget)
         })?;
         let checked = self.check_changes(call);
+        let checked = checked.and_then(|()| self.check_new_schema(call));
         let checked = checked.and_then(|()| self.check_actions(call, total));
         if let Err(halt) = checked.and_then(|()| self.check_columns(rows.as_ref())) {
             self.flags.rejected_by_server = true;

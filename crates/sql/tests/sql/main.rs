@@ -21,6 +21,7 @@ mod pragmas;
 mod reading;
 mod regexp;
 mod rejections;
+mod schemas;
 mod sessions;
 mod shared;
 mod statistics;
