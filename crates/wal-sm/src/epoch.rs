@@ -235,7 +235,9 @@ impl PageEpoch {
                 writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
                 let running = replica.running_batch().clone();
                 let writer = writer.with_cancel_check(Arc::new(move || running.is_canceled()));
-                closed.insert(writer.with_functions(replica.functions())?)
+                let mut writer = writer.with_functions(replica.functions())?;
+                self.config.begin_entry(&mut writer);
+                closed.insert(writer)
             }
         })
     }
@@ -245,10 +247,10 @@ impl PageEpoch {
     pub(crate) fn batch_writer(&mut self) -> Result<&mut Writer, SqlFailure> {
         self.follow_change_feed();
         if self.open_set.requests == 0 {
-            let memory_limit = self.config.replica.sql_memory().write_limit();
-            let writer = self.writer()?;
-            writer.set_memory_limit(memory_limit);
-            writer.begin_entry();
+            match &mut self.writer {
+                Some(writer) => self.config.begin_entry(writer),
+                None => self.writer().map(drop)?,
+            }
             self.config.replica.store().open_version();
             self.open_set.seed = self.config.replica.env().entropy.next();
         }

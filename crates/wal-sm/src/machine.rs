@@ -1,16 +1,16 @@
 //! The state machine of page mode.
 
 use crate::epoch::{PageEpoch, SharedState};
-use crate::epoch_config::EpochConfig;
+use crate::epoch_config::{EpochConfig, RulesProvider};
 use crate::metadata::Metadata;
 use crate::state::State;
 use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
 use sqlrep_core::{Applied, AppliedState, Committed, EpochId, Interrupt, Mismatch};
 use sqlrep_env::Lock;
 use sqlrep_replica::{CaptureCache, Mode, Replica, ReplicaError, Sink};
-use sqlrep_sql::{Reply, SqlSettings, Stop, Writer};
-use std::sync::Arc;
+use sqlrep_sql::{Reply, Rules, SqlSettings, Stop, Writer};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// The page mode state machine of one node.
 pub struct PageMachine {
@@ -46,7 +46,7 @@ impl PageMachine {
             Err(error) if error.is_damage() => replica.distrust(&error.to_string())?,
             opened => opened?,
         }
-        Self::unchecked(replica, settings, part_image_bytes_max)
+        Self::unchecked(replica, settings, part_image_bytes_max, Arc::default())
     }
 
     /// Opens the state machine of a named database, with this one's settings.
@@ -57,13 +57,19 @@ impl PageMachine {
     #[doc(hidden)]
     pub fn for_named(&self, replica: Arc<Replica>) -> Result<Arc<Self>, PageModeError> {
         let own = self.config.lock().clone();
-        Self::unchecked(replica, own.settings, own.part_image_bytes_max)
+        Self::unchecked(
+            replica,
+            own.settings,
+            own.part_image_bytes_max,
+            own.rules_provider,
+        )
     }
 
     fn unchecked(
         replica: Arc<Replica>,
         settings: SqlSettings,
         part_image_bytes_max: usize,
+        rules_provider: Arc<OnceLock<RulesProvider>>,
     ) -> Result<Arc<Self>, PageModeError> {
         let metadata = Metadata::decode(&replica.mode_metadata())?;
         let state = Arc::new(Lock::new(State::begin(replica.clone(), metadata)));
@@ -71,6 +77,7 @@ impl PageMachine {
             capture_cache: CaptureCache::default(),
             replica: replica.clone(),
             settings,
+            rules_provider,
             part_image_bytes_max,
         };
         Ok(Arc::new(Self {
@@ -79,6 +86,14 @@ impl PageMachine {
             state,
             mismatches: AtomicU64::new(0),
         }))
+    }
+
+    /// Sets a callback that returns the oldest rules that a member is known to be limited to. The
+    /// leader then accepts no schema that such a member can't open. Only the first call of this
+    /// method has an effect.
+    pub fn set_rules_provider(&self, provider: impl Fn() -> Rules + Send + Sync + 'static) {
+        let config = self.config.lock();
+        config.rules_provider.get_or_init(|| Box::new(provider));
     }
 
     /// Changes the SQL settings of all readers and of future epochs.

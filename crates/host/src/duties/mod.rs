@@ -21,4 +21,7 @@ pub use network::{ClusterWatch, REJOIN_WAIT, bind, enter_cluster};
 pub use new_cluster::{NOT_JOINED, append_new_cluster, close_log, has_genesis, wait_for_log};
 pub use replace::replace;
 #[cfg(feature = "sql")]
-pub use sql::{common_rules, follow_rules, follow_sql_memory, handle_read_failure, read_on_worker};
+pub use sql::{
+    common_rules, follow_rules, follow_sql_memory, handle_read_failure, oldest_known_rules,
+    read_on_worker,
+};

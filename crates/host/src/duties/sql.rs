@@ -6,7 +6,7 @@ use sqlrep_replica::{QueryJob, Readers, Replica, ReplicaError};
 use sqlrep_sql::{ReadLimits, Reply, Request, Rules};
 use sqlrep_statement_sm::StatementMachine;
 use sqlrep_transport_tcp::{Capabilities, TcpTransport};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
 /// Returns the newest rules that both this node and `peer` support, or `None` if `peer` announces
@@ -36,6 +36,25 @@ pub fn follow_rules<M: StateMachine>(
         }
         Some(known)
     });
+}
+
+/// Returns a callback for the oldest rules that a member is known to be limited to. A member that
+/// has been down since this node started must not make a database unwritable, so it doesn't count.
+pub fn oldest_known_rules<M: StateMachine>(
+    own: Rules,
+    member: &Member<M>,
+    tcp: Option<&Arc<TcpTransport>>,
+) -> Box<dyn Fn() -> Rules + Send + Sync> {
+    let (cluster, tcp) = (member.membership(), tcp.map(Arc::downgrade));
+    Box::new(move || {
+        let Some(tcp) = tcp.as_ref().and_then(Weak::upgrade) else {
+            return own;
+        };
+        let cluster = cluster.borrow().clone();
+        let peers = (cluster.members.keys()).filter_map(|node| tcp.capabilities_of(*node));
+        let rules = peers.map(|peer| common_rules(peer).unwrap_or(Rules::V1));
+        rules.fold(own, Rules::min)
+    })
 }
 
 /// Limits the memory of writes to the smallest budget that a member announces in its handshake,

@@ -67,6 +67,10 @@ impl Builder {
         if let Some(machine) = mode.as_statement() {
             duties::follow_rules(machine, Rules::default(), &host.member, tcp);
         }
+        if let Some(machine) = mode.as_page() {
+            let provider = duties::oldest_known_rules(Rules::default(), &host.member, tcp);
+            machine.set_rules_provider(provider);
+        }
         duties::follow_sql_memory(mode.replica(), &host.member, tcp);
         Ok(host)
     }

@@ -23,6 +23,10 @@ pub trait Sealed: Mode {
     fn as_statement(&self) -> Option<&StatementMachine> {
         None
     }
+
+    fn as_page(&self) -> Option<&PageMachine> {
+        None
+    }
 }
 
 impl Sealed for PageMachine {
@@ -34,6 +38,10 @@ impl Sealed for PageMachine {
 
     fn apply_settings(&self, settings: &SqlSettings) {
         self.set_settings(settings);
+    }
+
+    fn as_page(&self) -> Option<&PageMachine> {
+        Some(self)
     }
 }
 

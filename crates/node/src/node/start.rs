@@ -93,8 +93,11 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let member = Box::pin(Member::start(parts)).await;
     let member = member.map_err(|error| duties::explain_start_failure(&opened.log, error))?;
     let tcp = network.tcp.as_ref();
-    if let Kind::Statement(machine) = &opened.machine.kind {
-        duties::follow_rules(machine, options.rules_max, &member, tcp);
+    match &opened.machine.kind {
+        Kind::Statement(machine) => duties::follow_rules(machine, options.rules_max, &member, tcp),
+        Kind::Page(machine) => {
+            machine.set_rules_provider(duties::oldest_known_rules(options.rules_max, &member, tcp));
+        }
     }
     duties::follow_sql_memory(&opened.replica, &member, tcp);
     let peers = Peers {

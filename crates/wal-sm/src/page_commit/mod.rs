@@ -16,14 +16,16 @@ pub(crate) use schema_pages::SchemaPages;
 pub use staged::{PageChunk, StagedPages};
 
 use crate::PageEpoch;
-use crate::epoch::{next_context, next_timestamp};
+use crate::epoch::next_timestamp;
 use sqlrep_core::{LogIndex, Step, WriteError};
 use sqlrep_file_format::header::{HEADER_BYTES, PAGE_COUNT, SCHEMA_COOKIE, usable_bytes};
 use sqlrep_file_format::page::u32_at;
-use sqlrep_sql::{Counters, Outcome, Reply, Request, SqlFailure};
-use sqlrep_store::{Checksum, Delta, Image, PageCount, PageNumber, StoreError};
+use sqlrep_sql::{Reply, Rules, SchemaCheck, SqlFailure};
+use sqlrep_store::{Checksum, Delta, Image, PageCount, PageNumber, Store, StoreError};
+use sqlrep_vfs::PageSource;
 use sqlrep_vfs::rusqlite::version as sqlite_version;
 use staged::invalid;
+use std::sync::Arc;
 
 const FIRST_PAGE: PageNumber = PageNumber::new(1).expect("1 is a page number");
 
@@ -123,8 +125,7 @@ impl PageEpoch {
             store.close_version();
         }
         store.publish_pages(commit.count, pages.pages())?;
-        if changes_schema && let Err(halt) = self.parse_schema() {
-            self.writer = None;
+        if changes_schema && let Err(halt) = self.check_schema() {
             store.abort_above(newest.version);
             return Err(halt);
         }
@@ -207,36 +208,46 @@ impl PageEpoch {
         Ok(shrinks || others.any(|page| schema.pages.contains(&page)))
     }
 
-    /// Checks that this node's SQLite can read the schema of the newest version. An application
-    /// with a newer SQLite could otherwise make every statement on the cluster fail.
-    fn parse_schema(&mut self) -> Result<(), Halt> {
-        let context = next_context(self.config.replica.env(), &mut self.last_stamp);
-        let memory_limit = self.config.replica.sql_memory().write_limit();
-        let request = Request::query("SELECT count(*) FROM sqlite_schema");
-        let result = self.writer().and_then(|writer| {
-            writer.set_memory_limit(memory_limit);
-            writer.begin_entry();
-            let reply = writer.run(&request, context, &mut Counters::default())?;
-            Ok((
-                writer.take_internal_error(),
-                reply.outcomes.into_iter().next(),
-            ))
-        });
-        if self.stop.is_stopped() {
-            return Err(WriteError::NotDone.into());
-        }
-        let why = match result {
-            Ok((Some(what), _)) => what,
-            Ok((None, Some(Outcome::Failed(error)))) => error.message,
-            Ok(_) => return Ok(()),
-            Err(SqlFailure::Sqlite { message, .. }) => message,
+    /// Checks that the nodes can open the schema of the newest version. An application with a newer
+    /// SQLite or with higher limits could otherwise make every statement on the database fail.
+    fn check_schema(&self) -> Result<(), Halt> {
+        let replica = &self.config.replica;
+        let check = SchemaCheck {
+            store: replica.store(),
+            env: replica.env(),
+            settings: &self.config.settings,
+            functions: replica.functions(),
+            is_replayed: false,
+            rules: self.config.rules(),
+        };
+        let pages: Arc<dyn PageSource> = Arc::new(NewestVersion(replica.store().clone()));
+        let why = match check.find_problem(&pages) {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => reason,
             Err(SqlFailure::Store { source }) => return Err(source.into()),
             Err(failure) => failure.to_string(),
         };
         let version = sqlite_version();
+        let upgrade = match check.rules < Rules::default() {
+            true => " while a node runs an earlier release",
+            false => "",
+        };
         Err(invalid(format!(
-            "the leader's SQLite {version} can't read its schema: {why}"
+            "the leader's SQLite {version} can't read its schema{upgrade}: {why}"
         ))
         .into())
+    }
+}
+
+/// The newest version of a store, which only the epoch changes.
+struct NewestVersion(Arc<Store>);
+
+impl PageSource for NewestVersion {
+    fn page_count(&self) -> PageCount {
+        self.0.newest().1
+    }
+
+    fn read_page(&self, page: PageNumber, offset: usize, buf: &mut [u8]) -> Result<(), StoreError> {
+        self.0.read_newest(page, offset, buf)
     }
 }

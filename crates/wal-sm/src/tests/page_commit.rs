@@ -6,7 +6,7 @@ use crate::{PageChunk, PageCommit, PageEpoch, StagedPages};
 use sqlrep_core::{Epoch, LogIndex, Step, WriteError};
 use sqlrep_env::MemoryBudget;
 use sqlrep_page_client::{Change, Image};
-use sqlrep_sql::Request;
+use sqlrep_sql::{Request, Rules};
 use sqlrep_store::{Checksum, PageCount};
 
 pub(super) struct Cluster {
@@ -213,6 +213,29 @@ fn unreadable_schema_is_rejected() {
             cluster.assert_rejected(&change, "malformed database schema (v0)");
         }
     }
+}
+
+#[test]
+fn schema_must_be_one_that_every_member_can_open() {
+    let wide = format!("CREATE VIEW v AS SELECT max({})", ["1"; 200].join(", "));
+    let external = "CREATE TABLE f_content (a);
+        CREATE VIRTUAL TABLE f USING fts5(a, content=f_content);
+        CREATE TRIGGER x AFTER INSERT ON f_content BEGIN SELECT 1; END";
+    for sql in [&wide, external] {
+        let mut mixed = Cluster::new();
+        mixed.leader.machine.set_rules_provider(|| Rules::V10);
+        let change = mixed.image().execute(sql).unwrap();
+        mixed.assert_rejected(&change, "while a node runs an earlier release");
+
+        let mut upgraded = Cluster::new();
+        upgraded.execute(sql).unwrap();
+        upgraded.run_on_leader("INSERT INTO t VALUES (1, 1)");
+    }
+    let mut cluster = Cluster::new();
+    let on_shadow = "CREATE VIRTUAL TABLE f USING fts5(a);
+        CREATE TRIGGER x AFTER INSERT ON f_content BEGIN SELECT 1; END";
+    let change = cluster.image().execute(on_shadow).unwrap();
+    cluster.assert_rejected(&change, "can't have triggers");
 }
 
 #[test]
