@@ -21,13 +21,12 @@ use super::missing::log_missing_parts;
 use super::replicate::Replicator;
 use super::scratch::{Scratch, ScratchSpace};
 use super::turns::LoadTurns;
-use super::{failed, replica_error, request, store_error, validate};
+use super::{failed, replica_error, request, schema, store_error, validate};
+use crate::WRITE_WAIT_MAX;
 use crate::activity::Tracker;
-use crate::machine::Member;
 use crate::peer::Peers;
 use crate::requests::{InitialDataGate, Writes};
 use crate::storage::Storage;
-use crate::{Mode, WRITE_WAIT_MAX};
 use flate2::read::MultiGzDecoder;
 use futures_util::future::BoxFuture;
 use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
@@ -35,8 +34,8 @@ use sqlrep_env::{Actor, Executor};
 use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
 use sqlrep_service::{ByteStream, FileError, LoadOptions, Loaded, Response, WriteOptions};
-use sqlrep_sql::{Counters, Outcome, SqlSettings};
-use sqlrep_store::PageCount;
+use sqlrep_sql::{Counters, Outcome};
+use sqlrep_store::{PageCount, ScratchFile};
 use sqlrep_vfs::Meter;
 use std::io::{self, BufReader, Read, Write};
 use std::sync::Arc;
@@ -65,6 +64,8 @@ struct Replacement {
     statements: Option<u64>,
     /// The counters after the last statement.
     counters: Counters,
+    /// The reason why earlier releases can't open this database.
+    upgrade_reason: Option<String>,
 }
 
 /// Receives the checksum of a database before that database is replicated. An error ends the load.
@@ -73,7 +74,7 @@ pub(crate) type Announce<'a> =
 
 /// Loads uploads into the database.
 pub(crate) struct Loads {
-    member: Member,
+    peers: Peers,
     storage: Storage,
     gate: Arc<InitialDataGate>,
     writes: Arc<Writes>,
@@ -94,7 +95,7 @@ impl Loads {
         (scratch, turns): (ScratchSpace, Arc<LoadTurns>),
     ) -> Self {
         Self {
-            member: peers.member.clone(),
+            peers: peers.clone(),
             replicator: Replicator::new(
                 peers,
                 storage.settings.clone(),
@@ -118,7 +119,7 @@ impl Loads {
     ) -> Result<(Loaded, Counters), FileError> {
         self.gate.admit_load(WRITE_WAIT_MAX).await?;
         let loaded = Box::pin(self.load_upload(file, options, None)).await?;
-        log_missing_parts(&self.member, &self.storage.replica, loaded.0.index).await;
+        log_missing_parts(&self.peers.member, &self.storage.replica, loaded.0.index).await;
         Ok(loaded)
     }
 
@@ -133,7 +134,7 @@ impl Loads {
             ..LoadOptions::default()
         };
         let (loaded, _) = Box::pin(self.load_upload(file, options, Some(announce))).await?;
-        log_missing_parts(&self.member, &self.storage.replica, loaded.index).await;
+        log_missing_parts(&self.peers.member, &self.storage.replica, loaded.index).await;
         Ok(())
     }
 
@@ -181,18 +182,19 @@ impl Loads {
         if !is_file {
             self.catch_up().await?;
         }
-        let replica = self.storage.replica.clone();
-        let (settings, mode) = (self.storage.settings.get(), self.storage.mode);
+        let storage = self.storage.clone();
         let ready = worker.end(move |upload| match is_file {
-            true => upload.into_file(&replica, mode),
-            false => upload.into_text(&replica, mode, &settings.sql, options.only_if_empty),
+            true => upload.into_file(&storage),
+            false => upload.into_text(&storage, options.only_if_empty),
         });
         let Replacement {
             chunks,
             base,
             statements,
             counters,
+            upgrade_reason,
         } = ready.await?;
+        Box::pin(self.check_releases(upgrade_reason.as_deref())).await?;
         self.check_size(&chunks)?;
         if let Some(announce) = announce {
             announce(chunks.checksum()).await?;
@@ -202,6 +204,15 @@ impl Loads {
             .await?
             .index;
         Ok((Loaded { index, statements }, counters))
+    }
+
+    /// Fails if a member may be unable to open a replacement for this reason.
+    async fn check_releases(&self, upgrade_reason: Option<&str>) -> Result<(), FileError> {
+        let Some(reason) = upgrade_reason else {
+            return Ok(());
+        };
+        let checked = self.peers.check_members_support_schema(reason).await;
+        checked.map_err(failed)
     }
 
     /// Applies the database's size limit to its replacement.
@@ -229,7 +240,7 @@ impl Loads {
         let ready = worker.end(move |Upload { file, scratch, .. }| {
             let base = copy_database(&replica, &file)?;
             let compact = validate::compact(file, &scratch, replica.functions())?;
-            Replacement::of(compact, &scratch, Some(base), None)
+            Replacement::of(compact.file, &scratch, Some(base))
         });
         let Replacement { chunks, base, .. } = ready.await?;
         Box::pin(self.replicator.replicate(chunks, base)).await
@@ -242,7 +253,11 @@ impl Loads {
             wait_max: Some(crate::QUERY_WAIT_MAX),
             ..ReadBound::default()
         };
-        let permitted = self.member.permit(ReadLevel::Linearizable, bound).await;
+        let permitted = self
+            .peers
+            .member
+            .permit(ReadLevel::Linearizable, bound)
+            .await;
         permitted.map(drop).map_err(|_| FileError::NoLeader)
     }
 
@@ -383,19 +398,16 @@ impl Upload {
         Ok(true)
     }
 
-    fn into_file(self, replica: &Replica, mode: Mode) -> Result<Replacement, FileError> {
-        let file = validate::normalize(self.file, &self.scratch, replica.functions())?;
-        validate::check_rowids(&*validate::open(&file, replica.functions())?, mode)?;
-        Replacement::of(file, &self.scratch, None, None)
+    fn into_file(self, storage: &Storage) -> Result<Replacement, FileError> {
+        let functions = storage.replica.functions();
+        let file = validate::normalize(self.file, &self.scratch, functions)?;
+        validate::check_rowids(&*validate::open(&file, functions)?, storage.mode)?;
+        Replacement::checked(file, &self.scratch, storage, None)
     }
 
-    fn into_text(
-        self,
-        replica: &Replica,
-        mode: Mode,
-        settings: &SqlSettings,
-        only_if_empty: bool,
-    ) -> Result<Replacement, FileError> {
+    fn into_text(self, storage: &Storage, only_if_empty: bool) -> Result<Replacement, FileError> {
+        let replica = &*storage.replica;
+        let settings = storage.settings.get();
         let copy = self.scratch.file()?;
         let base = match only_if_empty {
             true if replica.image().bytes() > 0 => return Err(FileError::Conflict),
@@ -405,15 +417,18 @@ impl Upload {
         let mut sqlite = validate::open(&copy, replica.functions())?;
         validate::fix_format(&sqlite, &self.scratch)?;
         let limit = replica.sql_memory().write_limit();
-        let statements = within_memory(limit, || validate::run(&mut sqlite, &self.file, settings))?;
+        let statements = within_memory(limit, || {
+            validate::run(&mut sqlite, &self.file, &settings.sql)
+        })?;
         let counters = Counters {
             last_insert_id: sqlite.last_insert_rowid(),
             rows_affected: sqlite.changes(),
         };
-        validate::check_rowids(&sqlite, mode)?;
+        validate::check_rowids(&sqlite, storage.mode)?;
         drop(sqlite);
-        let replacement = Replacement::of(copy, &self.scratch, Some(base), Some(statements))?;
+        let replacement = Replacement::checked(copy, &self.scratch, storage, Some(base))?;
         Ok(Replacement {
+            statements: Some(statements),
             counters,
             ..replacement
         })
@@ -421,19 +436,29 @@ impl Upload {
 }
 
 impl Replacement {
-    fn of(
+    /// Prepares a database with a new schema.
+    fn checked(
         file: Scratch,
         scratch: &ScratchSpace,
+        storage: &Storage,
         base: Option<u64>,
-        statements: Option<u64>,
     ) -> Result<Self, FileError> {
-        let bytes = file.file.bytes().map_err(store_error)?;
-        let chunks = DatabaseChunks::of(file.file, bytes, scratch.store.page_size());
+        let checked = schema::check(file, storage)?;
+        Ok(Self {
+            upgrade_reason: checked.upgrade_reason,
+            ..Self::of(checked.file, scratch, base)?
+        })
+    }
+
+    fn of(file: ScratchFile, scratch: &ScratchSpace, base: Option<u64>) -> Result<Self, FileError> {
+        let bytes = file.bytes().map_err(store_error)?;
+        let chunks = DatabaseChunks::of(file, bytes, scratch.store.page_size());
         Ok(Self {
             chunks: chunks.map_err(replica_error)?,
             base,
-            statements,
+            statements: None,
             counters: Counters::default(),
+            upgrade_reason: None,
         })
     }
 }

@@ -14,6 +14,7 @@
 //! | `request` | converting SQL text into one request |
 //! | `vacuum` | VACUUM of a database of any size |
 //! | `validate` | validating and converting uploaded files with SQLite |
+//! | `schema` | opening the schema of a replacement as the nodes would |
 //! | `scratch` | temporary files |
 //! | `replicate` | sending a file through the leader's log |
 //! | `slots` | limiting concurrent exports |
@@ -30,6 +31,7 @@ mod load;
 mod missing;
 mod replicate;
 mod request;
+mod schema;
 mod scratch;
 mod slots;
 mod turns;

@@ -82,6 +82,15 @@ impl Peers {
             .await
     }
 
+    /// Fails unless every member is known to open a schema that the rules before version 11 reject
+    /// for `reason`.
+    pub(crate) async fn check_members_support_schema(&self, reason: &str) -> Result<(), String> {
+        let name =
+            format!("earlier releases can't open the new schema ({reason}), so the database");
+        self.check_all_members(&name, CONTACT_MAX, |_, rules| rules >= Rules::V11)
+            .await
+    }
+
     /// Fails unless every member is known to support replicated users.
     pub(crate) async fn check_members_support_users(
         &self,

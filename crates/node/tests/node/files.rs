@@ -1,6 +1,7 @@
 //! Loads, backups and VACUUM on a real node, compared with plain SQLite.
 
 mod application;
+mod schemas;
 
 use crate::SEGMENT_BYTES;
 use async_trait::async_trait;

@@ -42,19 +42,20 @@ impl Loads {
         from: impl Read + Send + 'static,
     ) -> Result<Prepared, FileError> {
         let _upload = self.replicator.turns.admit_upload().await;
-        let (scratch, storage) = (self.scratch.clone(), &self.storage);
+        let (scratch, storage) = (self.scratch.clone(), self.storage.clone());
         let upload = Upload {
             file: scratch.file()?,
             bytes: 0,
             scratch,
         };
-        let (replica, mode) = (storage.replica.clone(), storage.mode);
-        let ready = Worker::start(&*storage.env().executor, upload).end(move |upload| {
+        let ready = Worker::start(&*self.storage.env().executor, upload).end(move |upload| {
             let mut from = BufReader::with_capacity(WRITE_BYTES, from);
             io::copy(&mut from, &mut upload.file.cursor()).map_err(failed)?;
-            upload.into_file(&replica, mode)
+            upload.into_file(&storage)
         });
-        ready.await.map(Prepared)
+        let ready = ready.await?;
+        Box::pin(self.check_releases(ready.upgrade_reason.as_deref())).await?;
+        Ok(Prepared(ready))
     }
 }
 
@@ -92,7 +93,7 @@ impl Replacer<'_> {
         let loads = self.loads;
         loads.check_size(&ready.chunks)?;
         let entry = Box::pin(loads.replicator.replicate(ready.chunks, base)).await?;
-        log_missing_parts(&loads.member, &loads.storage.replica, entry.index).await;
+        log_missing_parts(&loads.peers.member, &loads.storage.replica, entry.index).await;
         Ok(entry.index)
     }
 }
