@@ -68,6 +68,10 @@ impl ClientProtocol for Dqlite {
         response::failure(code::BUSY, "too many connections").into()
     }
 
+    fn denial(&self, reason: &str) -> Cow<'static, [u8]> {
+        response::failure(code::AUTH, reason).into()
+    }
+
     fn serve(
         self: Arc<Self>,
         stream: TcpStream,

@@ -24,6 +24,8 @@ mod changes;
 mod database;
 mod extensions;
 mod files;
+#[doc(hidden)]
+pub mod gate;
 mod listener;
 #[doc(hidden)]
 pub mod logging;

@@ -1,10 +1,12 @@
 //! The TCP accept loop that all client protocols share.
 //!
 //! One task accepts connections and spawns a task for each of them. A connection that exceeds a
-//! limit receives the protocol's rejection message and is closed without being served.
+//! limit receives the protocol's rejection message and is closed without being served. So is a
+//! connection that doesn't pass the server's [`Gate`].
 //!
 //! Invariant: after [`Listener::stop`] returns, no connection task is running.
 
+use crate::gate::Gate;
 use sqlrep_core::PanicAlarm;
 use sqlrep_disk::descriptors;
 use std::borrow::Cow;
@@ -46,6 +48,12 @@ pub trait ClientProtocol: Send + Sync + 'static {
     /// Returns the message that is sent to a rejected connection. It must fit in an empty socket
     /// send buffer, because the accept loop doesn't wait for the client.
     fn rejection(&self) -> Cow<'static, [u8]>;
+
+    /// Returns the message that gives a client the `reason` why the server denies it access. By
+    /// default, the connection is closed without a message.
+    fn denial(&self, _reason: &str) -> Cow<'static, [u8]> {
+        Cow::Borrowed(&[])
+    }
 
     /// Serves one connection until it closes. When `shutdown` fires, the connection should finish
     /// the request in flight and close.
@@ -97,6 +105,7 @@ impl Listener {
             task: tokio::spawn(PanicAlarm::current().watch(accept_loop(
                 socket,
                 protocol,
+                Gate::current(),
                 stop_requested,
             ))),
         }
@@ -124,6 +133,7 @@ impl Listener {
 async fn accept_loop<P: ClientProtocol>(
     socket: TcpListener,
     protocol: Arc<P>,
+    gate: Gate,
     mut stop_requested: oneshot::Receiver<Duration>,
 ) {
     let (mut connections, mut rejecting) = (JoinSet::new(), JoinSet::new());
@@ -162,7 +172,13 @@ async fn accept_loop<P: ClientProtocol>(
         let is_below_limit = has_descriptor && connections.len() < protocol.connections_max();
         match is_below_limit.then(|| protocol.admit(peer.ip())).flatten() {
             Some(permit) => {
-                let serve = protocol.clone().serve(stream, permit, shutdown.clone());
+                let serve = serve(
+                    protocol.clone(),
+                    gate.clone(),
+                    stream,
+                    permit,
+                    shutdown.clone(),
+                );
                 connections.spawn(crate::monitor::Caller::scope(P::NAME, peer, serve));
             }
             None if has_descriptor && rejecting.len() < REJECTING_MAX => {
@@ -183,6 +199,25 @@ async fn accept_loop<P: ClientProtocol>(
     rejecting.shutdown().await;
 }
 
+/// Serves a connection for as long as `gate` admits it.
+async fn serve<P: ClientProtocol>(
+    protocol: Arc<P>,
+    gate: Gate,
+    stream: TcpStream,
+    permit: P::Permit,
+    shutdown: ShutdownSignal,
+) {
+    let owner = gate.check_owner(&stream).await;
+    if let Err(denial) = owner.and_then(|()| gate.check_users()) {
+        denial.log(P::NAME);
+        return reject(stream, protocol.denial(&denial.to_string())).await;
+    }
+    let served = std::pin::pin!(protocol.serve(stream, permit, shutdown));
+    if let Err(denial) = gate.guard(served).await {
+        denial.log(P::NAME);
+    }
+}
+
 fn log_task_failure(result: Result<(), JoinError>) {
     if let Err(error) = result {
         tracing::error!(%error, "connection task failed");
@@ -198,7 +233,7 @@ async fn reject(mut stream: TcpStream, message: Cow<'static, [u8]>) {
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     });
     if !matches!(rejected.await, Ok(Ok(_))) {
-        tracing::debug!("connection limit reached; a rejected client may have missed the response");
+        tracing::debug!("a rejected client may have missed the response");
     }
 }
 
