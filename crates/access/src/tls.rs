@@ -115,6 +115,14 @@ pub struct Tls {
     pub plain_too: bool,
 }
 
+impl Tls {
+    /// Returns whether every client must present a trusted certificate.
+    #[must_use]
+    pub fn authenticates(&self) -> bool {
+        self.acceptor.verifies_clients() && !self.plain_too
+    }
+}
+
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Tls")
@@ -124,7 +132,10 @@ impl std::fmt::Debug for Tls {
 }
 
 /// The server side of TLS.
-pub struct Acceptor(Watched<(Arc<ServerConfig>, Option<Expiry>)>);
+pub struct Acceptor {
+    config: Watched<(Arc<ServerConfig>, Option<Expiry>)>,
+    verifies_clients: bool,
+}
 
 impl std::fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -141,8 +152,18 @@ impl Acceptor {
     /// Fails if a file can't be read or is invalid, or if the certificate doesn't match the key.
     pub fn new(own: Identity, clients: Option<Trust>) -> Result<Self, AccessError> {
         let files = watched_files(Some(&own), clients.as_ref());
+        let verifies_clients = clients.as_ref().is_some_and(|trust| !trust.any);
         let build = move || server_config(&own, clients.as_ref());
-        Watched::new(files, build).map(Self)
+        Ok(Self {
+            config: Watched::new(files, build)?,
+            verifies_clients,
+        })
+    }
+
+    /// Returns whether a handshake requires a trusted certificate from the client.
+    #[must_use]
+    pub const fn verifies_clients(&self) -> bool {
+        self.verifies_clients
     }
 
     /// Performs the handshake with a client.
@@ -154,7 +175,7 @@ impl Acceptor {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let config = self.0.current().await.0.clone();
+        let config = self.config.current().await.0.clone();
         TlsAcceptor::from(config).accept(stream).await
     }
 
@@ -162,21 +183,21 @@ impl Acceptor {
     #[doc(hidden)]
     #[must_use]
     pub fn seconds_until_expiry(&self, now: UnixMillis) -> Option<f64> {
-        Some(self.0.get().1.as_ref()?.seconds_left(now))
+        Some(self.config.get().1.as_ref()?.seconds_left(now))
     }
 
     /// Returns a message if the certificate has expired or is about to.
     #[doc(hidden)]
     #[must_use]
     pub fn expiry_warning(&self, now: UnixMillis) -> Option<String> {
-        self.0.get().1.as_ref()?.warning(now)
+        self.config.get().1.as_ref()?.warning(now)
     }
 
     /// Returns a message if the files have changed and are invalid.
     #[doc(hidden)]
     #[must_use]
     pub fn reload_failure(&self) -> Option<String> {
-        self.0.failure()
+        self.config.failure()
     }
 }
 

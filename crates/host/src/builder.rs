@@ -1,7 +1,7 @@
 //! Configures and starts a host.
 
 use crate::directory::{Directory, Kind};
-use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter};
+use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter, Port};
 use crate::standing::{enter_and_watch, store_cluster_id};
 use crate::{Host, HostError, key_expiry};
 use sqlrep_access::Trust;
@@ -43,6 +43,7 @@ pub struct Builder {
     /// Opens the transport that replaces `sockets`.
     own_transport: Option<OpenTransport>,
     secret: Option<PathBuf>,
+    allow_unauthenticated: bool,
     tuning: Settings,
     key_limits: KeyLimits,
 }
@@ -51,8 +52,9 @@ impl Builder {
     /// Describes a node that keeps its data in `directory`, which is created if necessary, and that
     /// the other nodes reach at `address`, such as `10.0.0.1:7001`.
     ///
-    /// Anyone who can connect to that address has full access, unless you set a
-    /// [`secret_file`](Self::secret_file).
+    /// To listen on an address other than loopback, the node needs a
+    /// [`secret_file`](Self::secret_file), unless you call
+    /// [`allow_unauthenticated`](Self::allow_unauthenticated).
     pub fn new(directory: impl Into<PathBuf>, address: impl Into<String>) -> Self {
         Self {
             directory: directory.into(),
@@ -64,6 +66,7 @@ impl Builder {
             is_tcp: true,
             own_transport: None,
             secret: None,
+            allow_unauthenticated: false,
             tuning: Settings::default(),
             key_limits: KeyLimits::default(),
         }
@@ -103,7 +106,15 @@ impl Builder {
         self
     }
 
+    /// Lets the node listen on a network address without a [`secret_file`](Self::secret_file).
+    /// Anyone who can connect to that address then has full access.
+    pub fn allow_unauthenticated(mut self) -> Self {
+        self.allow_unauthenticated = true;
+        self
+    }
+
     /// Replaces TCP with your own sockets, or with [`TlsSockets`] that have your certificates.
+    /// Without a [`secret_file`](Self::secret_file), they alone decide who can connect.
     pub fn sockets(mut self, sockets: Arc<dyn Sockets>) -> Self {
         (self.sockets, self.is_tcp) = (sockets, false);
         self.own_transport = None;
@@ -146,6 +157,13 @@ impl Builder {
         open: impl FnOnce(&Directory) -> Result<M, HostError>,
     ) -> Result<Host<M>, HostError> {
         self.check()?;
+        if self.is_tcp && !self.allow_unauthenticated {
+            duties::check_exposure([Port {
+                name: Port::RAFT,
+                address: self.listen.as_ref().unwrap_or(&self.address).clone(),
+                authenticates: self.secret.is_some(),
+            }])?;
+        }
         kind.settings = key_expiry::switched(kind.settings.as_bytes(), true)?;
         kind.capabilities.key_expiry = true;
         let tls = self.load_secret()?;

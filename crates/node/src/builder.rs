@@ -51,6 +51,11 @@ impl NodeBuilder {
         self.with(|options| options.bootstrap_expect = Some(nodes))
     }
 
+    /// Lets the node listen on a network address without TLS, which gives anyone full access.
+    pub fn allow_unauthenticated(self) -> Self {
+        self.with(|options| options.allow_unauthenticated = true)
+    }
+
     /// Makes the node a read replica, which does not vote.
     pub fn non_voter(self) -> Self {
         self.with(|options| options.voter = false)

@@ -86,6 +86,8 @@ pub use settings::{BACKUP_RETENTION, ClusterSettings, Difference};
 pub use sqlrep_disk::SharedFile;
 #[doc(inline)]
 pub use sqlrep_host::duties::Lineage;
+#[doc(hidden)]
+pub use sqlrep_host::duties::{ExposureError, OpenPorts, Port, check_exposure};
 pub use sqlrep_replica::CheckpointPolicy;
 pub use sqlrep_transport_tcp::LinkTls;
 pub use timeouts::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};

@@ -6,6 +6,7 @@ use sqlrep_backup::Levels;
 use sqlrep_core::{KeyLimits, NodeId, Settings, Transport, has_host_name};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Clock, Env};
+use sqlrep_host::duties::Port;
 use sqlrep_replica::CheckpointPolicy;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_sql::{Functions, Rules};
@@ -335,6 +336,9 @@ pub struct NodeOptions {
     /// TLS for connections between nodes. With the default, `None`, traffic is unencrypted and
     /// peers are not authenticated.
     pub tls: Option<LinkTls>,
+    /// Whether a port may be on a network address although it doesn't authenticate. On a server
+    /// with a mount, this also admits all local users to such ports. Default: false.
+    pub allow_unauthenticated: bool,
     /// Authorizes joining nodes and supplies this node's own credentials. With the default, `None`,
     /// any node that can reach the Raft port may join.
     pub door: Option<Arc<dyn JoinAuthorizer>>,
@@ -432,6 +436,7 @@ impl NodeOptions {
             rejoin_wait: sqlrep_host::duties::REJOIN_WAIT,
             sync_floor: None,
             tls: None,
+            allow_unauthenticated: false,
             door: None,
             mirror: None,
             named_mirrors: Vec::new(),
@@ -442,6 +447,25 @@ impl NodeOptions {
             sockets: None,
             scratch_directory: None,
         }
+    }
+
+    /// Returns whether every peer must present a trusted certificate.
+    #[must_use]
+    pub fn authenticates_peers(&self) -> bool {
+        let tls = self.tls.as_ref();
+        tls.is_some_and(|tls| tls.acceptor.verifies_clients() && !tls.plain_too)
+    }
+
+    /// Returns the Raft port, unless another network replaces TCP.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn raft_port(&self) -> Option<Port> {
+        let is_tcp = self.surroundings.is_none() && self.sockets.is_none();
+        is_tcp.then(|| Port {
+            name: Port::RAFT,
+            address: self.raft_address.clone(),
+            authenticates: self.authenticates_peers(),
+        })
     }
 
     /// Returns the settings for `core`. The retention limit for lagging nodes is at least the

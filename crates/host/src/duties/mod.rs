@@ -1,6 +1,7 @@
 //! What every durable member must do around `core`. `sqlrep-node` and [`Host`](crate::Host) both
 //! consist of these steps, so that there is one implementation of each.
 
+mod exposure;
 mod identity;
 mod identity_writer;
 mod lineage;
@@ -12,6 +13,7 @@ mod replace;
 #[cfg(feature = "sql")]
 mod sql;
 
+pub use exposure::{ExposureError, OpenPorts, Port, check_exposure};
 pub use identity::{IdentityFile, check_no_data, create_subdirectories};
 pub use identity_writer::IdentityWriter;
 pub use lineage::Lineage;

@@ -65,6 +65,27 @@ async fn only_a_node_with_the_secret_joins() {
 }
 
 #[tokio::test]
+async fn a_network_address_needs_a_secret_or_the_explicit_choice() {
+    let site = Site::new(1);
+    let node = || {
+        site.node(0)
+            .listen(site.addresses[0].replace("127.0.0.1", "0.0.0.0"))
+    };
+    assert_fails(Simple::start(node()).await, "allow_unauthenticated");
+    assert!(!site.directory(0).exists());
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&secret, "0123456789abcdef".repeat(4)).unwrap();
+    for node in [
+        node().secret_file(secret.path()),
+        node().allow_unauthenticated(),
+    ] {
+        let host = Simple::start(node).await.unwrap();
+        Simple::add(&host, "a").await.unwrap();
+        host.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn an_unusable_address_creates_no_directory() {
     let site = Site::new(2);
     for address in ["0.0.0.0:7001", "[::]:7001", "127.0.0.1:0"] {

@@ -51,6 +51,9 @@ fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
         let mut options = options;
         options.check()?;
+        if !options.allow_unauthenticated {
+            duties::check_exposure(options.raft_port()).map_err(sqlrep_host::HostError::from)?;
+        }
         if !cfg!(any(target_os = "linux", target_os = "macos")) {
             tracing::warn!(
                 "this system's clock may stop while the machine is suspended, so weak reads confirm \
