@@ -19,8 +19,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let addresses = Vec::from_iter(all.split(','));
     let database = Path::new(directory).join("notes.db");
 
+    let mut builder = sqlrep::Node::builder(Path::new(directory).join("node"));
+    // Nodes on several machines need a shared secret.
+    if let Some(path) = env::var_os("NOTES_SECRET_FILE") {
+        builder = builder.secret_file(path);
+    }
     // The same code forms the cluster, restarts a node, and restores the backup if all were lost.
-    let node = sqlrep::Node::builder(Path::new(directory).join("node"))
+    let node = builder
         .id(own)
         .raft_address(own)
         .join(&addresses)

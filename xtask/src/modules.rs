@@ -108,6 +108,7 @@ const SERVER: Layout = Layout {
         ("auto_backup", 1),
         ("options", 2),
         ("backup_guard", 3),
+        ("exposure", 3),
         ("maintenance", 3),
         ("rqlite_data", 3),
         ("succession", 3),

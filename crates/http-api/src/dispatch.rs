@@ -99,6 +99,12 @@ impl Router {
         let (selector, path) = self.selector(call.full_path, call.headers)?;
         call.path = path;
         let route = Route::find(path).ok_or(ApiError::NoSuchPath)?;
+        if !route.is_probe() {
+            if let Some(denial) = permit.denial.as_ref().filter(|_| !route.is_metrics()) {
+                return Err(denial.clone().into());
+            }
+            self.authorizer.gate.check_users()?;
+        }
         if self.authorizer.lacks_users() {
             let needs = route
                 .permissions(call.method)
@@ -123,7 +129,11 @@ impl Router {
         if !route.accepts(call.method) {
             return Err(ApiError::MethodNotAllowed);
         }
-        route.handle(self, call, body, permit).await
+        let work = pin!(route.handle(self, call, body, permit));
+        match route.is_probe() {
+            true => work.await,
+            false => self.authorizer.guard(work).await?,
+        }
     }
 
     fn add_headers(&self, headers: &mut HeaderMap) {

@@ -1,6 +1,7 @@
 //! Configuration of the HTTP server.
 
 use sqlrep_access::{JwtKeys, Tls, Users};
+use sqlrep_service::gate::OwnerCheck;
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +63,15 @@ pub struct Options {
     /// Timeout for operations that wait for other nodes, if the request has no `timeout` parameter.
     /// Default: 30 s.
     pub members_timeout: Duration,
+}
+
+impl Options {
+    /// Returns whether clients need a password, a certificate, or a token for these `jwt_keys`.
+    #[must_use]
+    pub fn authenticates(&self, jwt_keys: Option<&JwtKeys>) -> bool {
+        let requires_certificate = self.tls.as_ref().is_some_and(Tls::authenticates);
+        self.users.is_some() || jwt_keys.is_some() || requires_certificate
+    }
 }
 
 impl Default for Options {
@@ -130,9 +140,15 @@ pub struct CallerLimits {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct AccessOptions {
-    /// Additional host names that browsers may use. By default, a server on a loopback address
-    /// without users accepts browsers only as `localhost` or by IP address. `*` allows all names.
-    pub browser_hosts: Vec<String>,
+    /// Public host names, with or without a port, under which clients may call a server that
+    /// doesn't authenticate them. `*` allows all names.
+    pub allowed_hosts: Vec<String>,
+    /// Whether clients that don't look like a browser may use any host name, as with rqlite.
+    #[doc(hidden)]
+    pub checks_only_browsers: bool,
+    /// Limits the local users who get more than probes and metrics. Default: `None`.
+    #[doc(hidden)]
+    pub owner_check: Option<OwnerCheck>,
     /// Keys that verify libSQL's JSON Web Tokens. With keys, clients must authenticate even if the
     /// server has no users. Default: `None`.
     pub jwt_keys: Option<Arc<JwtKeys>>,

@@ -69,9 +69,10 @@ impl Router {
                 api.options.users.clone(),
                 api.admin.users(),
                 access.jwt_keys.clone(),
+                access.owner_check,
             )
             .into(),
-            browsers: BrowserPolicy::new(&api.options, local_addr, &access.browser_hosts),
+            browsers: BrowserPolicy::new(&api.options, access),
             hrana: new_hrana(&api),
             streams: Streams::new(&api.options),
             bodies: Bodies::new(

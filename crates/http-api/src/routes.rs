@@ -295,6 +295,16 @@ impl Route {
         )
     }
 
+    /// Returns whether the route only reports that the node is alive or ready.
+    pub(crate) const fn is_probe(&self) -> bool {
+        use Buffered::{Health, Ready, Version};
+        matches!(self.handler, Handler::Buffered(Health | Ready | Version))
+    }
+
+    pub(crate) const fn is_metrics(&self) -> bool {
+        matches!(self.handler, Handler::Buffered(Buffered::Metrics))
+    }
+
     /// Returns each path of the table with its route.
     #[cfg(test)]
     pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static Self)> {

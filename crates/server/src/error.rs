@@ -1,7 +1,7 @@
 //! The error type of this crate.
 
 use sqlrep_env::Retry;
-use sqlrep_node::{Failure, Mode, NodeError};
+use sqlrep_node::{Failure, Mode, NodeError, OpenPorts};
 use std::io;
 use std::path::PathBuf;
 
@@ -12,6 +12,9 @@ pub enum ServerError {
     /// The options or a configuration file are invalid.
     #[error("{0}")]
     Options(String),
+    /// Ports on network addresses don't authenticate, and the options don't allow that.
+    #[error("{0}")]
+    OpenPorts(OpenPorts),
     /// The operating system failed to provide threads or signal handlers.
     #[error("failed to set up the runtime or signal handlers: {0}")]
     Runtime(#[source] io::Error),
@@ -82,6 +85,7 @@ impl ServerError {
             // A new process replays the log, and may still commit the writes that were in flight.
             Self::Failure(Failure::Disk(_) | Failure::Raft(_)) => Retry::Ambiguous,
             Self::Options(_)
+            | Self::OpenPorts(_)
             | Self::RqliteData(_)
             | Self::RqliteUnverified { .. }
             | Self::ClusterMode(_)

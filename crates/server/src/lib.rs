@@ -25,6 +25,7 @@ mod auto_backup;
 mod backup_guard;
 mod dqlite;
 mod error;
+mod exposure;
 mod join_auth;
 mod local_file;
 mod maintenance;

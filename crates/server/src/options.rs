@@ -59,9 +59,12 @@ pub struct ServerOptions {
     /// The limits, TLS configuration and users of the HTTP API. Registered protocols get the same
     /// TLS configuration, users and connection limit.
     pub http: sqlrep_http_api::Options,
-    /// Host names, other than `localhost`, through which browsers may call a server that listens on
-    /// a loopback address and has no users. `*` allows all names.
-    pub browser_hosts: Vec<String>,
+    /// Public host names, other than those in these options, under which clients may call an HTTP
+    /// API that doesn't authenticate them. `*` allows all names.
+    pub allowed_hosts: Vec<String>,
+    /// Whether clients that don't look like a browser may use any host name, as with rqlite.
+    #[doc(hidden)]
+    pub checks_only_browsers: bool,
     /// The domain below which the host name of an HTTP request selects a database.
     #[doc(hidden)]
     pub database_domain: Option<String>,
@@ -71,11 +74,9 @@ pub struct ServerOptions {
     /// The user whose credentials this node presents when it joins a cluster.
     ///
     /// If the server has users and `node` has no join authorizer of its own, a joining node needs
-    /// the permission `join`, or `join-read-only` for a read replica.
+    /// the permission `join`, or `join-read-only` for a read replica, unless it has a trusted
+    /// certificate.
     pub join_as: Option<String>,
-    /// Whether the TLS configuration of `node` admits only nodes with a trusted certificate. Such
-    /// nodes may join without credentials. Default: false.
-    pub peers_are_authenticated: bool,
     /// The paths at which applications with `libsqlrep` open the database. Default: none.
     pub mounts: Vec<Mount>,
     /// Whether the server reports the ordinary SQLite files next to its mounts. Reading them would
@@ -131,11 +132,11 @@ impl ServerOptions {
             http_address: "127.0.0.1:0".to_owned(),
             serves_http: true,
             http: sqlrep_http_api::Options::default(),
-            browser_hosts: Vec::new(),
+            allowed_hosts: Vec::new(),
+            checks_only_browsers: false,
             database_domain: None,
             jwt_keys: None,
             join_as: None,
-            peers_are_authenticated: false,
             mounts: Vec::new(),
             reports_unreplicated: false,
             seed: None,

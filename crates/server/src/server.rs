@@ -20,7 +20,8 @@ use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
 use crate::{
-    backup_guard, maintenance, rqlite_data, seed, seed_configuration, succession, systemd, webhook,
+    backup_guard, exposure, maintenance, rqlite_data, seed, seed_configuration, succession,
+    systemd, webhook,
 };
 use futures_util::future::{OptionFuture, join_all};
 use sqlrep_http_api::Api;
@@ -66,6 +67,7 @@ pub fn run<E: From<ServerError>>(
     application: impl AsyncFnOnce(&Server) -> Result<(), E>,
 ) -> Result<(), E> {
     options.check_protocols()?;
+    exposure::prepare(&mut options)?;
     webhook::prepare(&mut options)?;
     rqlite_data::check(&options)?;
     let runtimes = Runtimes::start().map_err(ServerError::Runtime)?;
@@ -129,17 +131,17 @@ impl Server {
         };
         let registered = options.protocols.iter().zip(sockets.protocols);
         let protocols = registered
-            .map(|(registration, socket)| registration.protocol.start(socket, context.clone()))
+            .map(|(registration, socket)| {
+                let gate = exposure::gate(options, registration, &*context.admin);
+                gate.enter(|| registration.protocol.start(socket, context.clone()))
+            })
             .collect();
         let api = Api {
             database: context.database,
             admin: context.admin,
             options: options.http.clone(),
         };
-        let mut access = sqlrep_http_api::AccessOptions::default();
-        access.browser_hosts.clone_from(&options.browser_hosts);
-        access.database_domain.clone_from(&options.database_domain);
-        access.jwt_keys.clone_from(&options.jwt_keys);
+        let access = exposure::http_access(options);
         let start_http = |socket| sqlrep_http_api::Server::start_with_access(socket, api, &access);
         Self {
             webhook: webhook::start(&node, options),
@@ -384,7 +386,7 @@ async fn start_node(
         node.clock = Some(Arc::new(crate::timerfd_clock::TimerfdClock::start()));
     }
     if let (None, Some(users)) = (&node.door, &options.http.users) {
-        let (join_as, trusts_peers) = (options.join_as.as_deref(), options.peers_are_authenticated);
+        let (join_as, trusts_peers) = (options.join_as.as_deref(), node.authenticates_peers());
         let authorizer = UserJoinAuthorizer::new(users.clone(), join_as, trusts_peers)?;
         node.door = Some(Arc::new(authorizer));
     }

@@ -1,6 +1,7 @@
 //! A server in the test's own process, used through its sockets.
 #![expect(clippy::unwrap_used, reason = "a failure in a helper fails the test")]
 
+mod exposure;
 mod keys;
 mod mount;
 

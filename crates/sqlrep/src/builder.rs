@@ -136,6 +136,13 @@ impl Builder {
         self
     }
 
+    /// Lets ports that don't authenticate listen on network addresses, where anyone who can reach
+    /// them has full access. On a node with a mount, it also opens such ports to all local users.
+    pub fn allow_unauthenticated(mut self) -> Self {
+        self.options.allow_unauthenticated = true;
+        self
+    }
+
     /// Sets a cluster setting, such as `request_bytes_max`, by its name in the manual.
     pub fn cluster_setting(mut self, name: impl Into<String>, value: impl ToString) -> Self {
         self.options
@@ -271,6 +278,13 @@ impl Builder {
     /// Sets the `host:port` at which clients reach this node, if it listens on another address.
     pub fn advertised_http_address(mut self, address: impl Into<String>) -> Self {
         self.clients.advertised = Some(address.into());
+        self
+    }
+
+    /// Lets clients call a node without an [`auth_file`](Self::auth_file) under this public host
+    /// name, like `sqlrep node --http-allow-host`. `*` allows all names.
+    pub fn allow_http_host(mut self, name: impl Into<String>) -> Self {
+        self.clients.allowed_hosts.push(name.into());
         self
     }
 

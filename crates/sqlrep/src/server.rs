@@ -20,6 +20,7 @@ pub(crate) struct ClientOptions {
     pub(crate) dqlite: Option<String>,
     pub(crate) tls: Option<Identity>,
     pub(crate) users: Option<PathBuf>,
+    pub(crate) allowed_hosts: Vec<String>,
 }
 
 /// These methods require the feature `server`.
@@ -46,6 +47,7 @@ impl ClientOptions {
         options.node.http_advertised = self.advertised.unwrap_or_default();
         let missing = || Error::node("the options for clients require http_address");
         options.http_address = self.http.ok_or_else(missing)?;
+        options.allowed_hosts = self.allowed_hosts;
         if let Some(address) = self.dqlite {
             options.register(Dqlite, address);
         }
@@ -155,7 +157,6 @@ pub(crate) fn run(
     data: DataOptions,
 ) -> Result<()> {
     let mut options = ServerOptions::new(&node.directory);
-    options.peers_are_authenticated = node.tls.is_some();
     options.node = node;
     options.cancels_start = Some(host.starting.clone());
     clients.configure(&mut options)?;

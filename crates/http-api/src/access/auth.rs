@@ -16,6 +16,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
 use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};
 use sqlrep_hrana::Rights;
+use sqlrep_service::gate::{Gate, OwnerCheck};
 use sqlrep_service::monitor::Caller;
 use sqlrep_service::users::UserStore;
 use std::sync::Arc;
@@ -79,12 +80,13 @@ fn token_after<'h>(expected: &str, header: &'h [u8]) -> Option<&'h str> {
     (scheme.eq_ignore_ascii_case(expected) && !token.is_empty()).then_some(token)
 }
 
-/// Checks requests against the node's users and JWT keys. If it has neither, all requests are
-/// allowed.
+/// Checks requests against the node's users and JWT keys. If it has neither, all requests that
+/// pass the gate are allowed.
 pub(crate) struct Authorizer {
     users: Option<Arc<Users>>,
     replicated: Option<Arc<ClusterUsers>>,
     jwt_keys: Option<Arc<JwtKeys>>,
+    pub(crate) gate: Gate,
     /// Whether the warning about credentials sent without `--auth` has been logged.
     has_warned: AtomicBool,
 }
@@ -94,7 +96,12 @@ impl Authorizer {
         users: Option<Arc<Users>>,
         store: Option<Arc<dyn UserStore>>,
         jwt_keys: Option<Arc<JwtKeys>>,
+        owner_check: Option<OwnerCheck>,
     ) -> Self {
+        let gate = Gate {
+            owner_check,
+            unchecked_users: store.clone().filter(|_| users.is_none()),
+        };
         let replicated = store.map(|store| Arc::new(ClusterUsers(store)));
         Self {
             users: match (users, &replicated) {
@@ -103,8 +110,14 @@ impl Authorizer {
             },
             replicated,
             jwt_keys,
+            gate,
             has_warned: AtomicBool::new(false),
         }
+    }
+
+    /// Runs `work`, unless the cluster gets users that this node doesn't check.
+    pub(crate) async fn guard<F: Future + Unpin>(&self, work: F) -> Result<F::Output, ApiError> {
+        self.gate.guard(work).await.map_err(ApiError::Interrupted)
     }
 
     /// Returns whether [`wait_for_users`](Self::wait_for_users) has to precede other checks.
@@ -333,6 +346,7 @@ impl Authorizer {
         database: &str,
         cache: &AuthCache,
     ) -> Result<(), ApiError> {
+        self.gate.check_users()?;
         let token = bearer_token(header);
         match (self.keys_for(token), &self.users) {
             (Some(keys), _) => {

@@ -3,18 +3,16 @@
 //! - Cross-site request forgery: a page from another origin can send a POST or open a WebSocket
 //!   without a CORS preflight, and the browser adds the credentials of a console user. Requests
 //!   with a foreign `Origin` are therefore rejected.
-//! - DNS rebinding: a page can point its own DNS name at 127.0.0.1 and thereby share the node's
-//!   origin. A loopback node without authentication relies on being unreachable, so it accepts
-//!   browsers only under host names that an attacker can't control. Other nodes don't check `Host`,
-//!   because they can't know all the names under which they are reached.
-//!
-//! Clients other than browsers send no `Origin` and are accepted under any host name.
+//! - DNS rebinding: a page can point its own DNS name at the node's address and thereby share the
+//!   node's origin. A node without authentication relies on being unreachable, so it accepts only
+//!   host names that an attacker can't control. That holds for every client, because a page can
+//!   remove the headers that would reveal a browser.
 
-use crate::Options;
 use crate::response::{OUTCOME, Response, plain};
+use crate::{AccessOptions, Options};
 use hyper::header::{HOST, HeaderName, HeaderValue, ORIGIN, REFERER, USER_AGENT};
 use hyper::{HeaderMap, StatusCode};
-use std::net::{IpAddr, SocketAddr};
+use std::net::Ipv4Addr;
 
 /// Unlike `Sec-Fetch-Mode`, this header isn't sent by Node's `fetch`.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -22,26 +20,63 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FOREIGN_ORIGIN: &str = "request rejected: its Origin is neither this node's host nor \
     allowed by --http-allow-origin\n";
 
-const FOREIGN_HOST: &str = "request rejected: a node on a loopback address without --auth serves \
-    browsers only as localhost or by IP address; add this host name to --http-allow-host\n";
+const FOREIGN_HOST: &str = "request rejected: a node without authentication doesn't serve an \
+    unknown host name; add this name to --http-allow-host (allow_http_host for an embedded node), \
+    or start the node with --auth\n";
 
-/// The origins and host names under which browsers may call this node.
+/// Top-level domains in which the public DNS has no names.
+const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "local", "internal", "svc"];
+
+/// The origins and host names under which clients may call this node.
 pub(crate) struct BrowserPolicy {
     origin: Option<String>,
-    /// Allowed host names in addition to `localhost` and IP addresses. `None` if `Host` isn't
-    /// checked.
-    hosts: Option<Vec<String>>,
+    /// `None` if `Host` isn't checked.
+    hosts: Option<KnownHosts>,
+    checks_only_browsers: bool,
+}
+
+/// The names that are configured for this node.
+struct KnownHosts {
+    names: Vec<String>,
+    /// The domain whose subdomains select databases.
+    domain: Option<String>,
+}
+
+impl KnownHosts {
+    fn contains(&self, host: &HeaderValue) -> bool {
+        let Ok(host) = host.to_str() else {
+            return false;
+        };
+        let name = host_name(host);
+        let is_below = |domain: &str| {
+            let rest = name.strip_suffix(domain);
+            rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        };
+        let is_address = host.starts_with('[') || name.parse::<Ipv4Addr>().is_ok();
+        is_address
+            || !name.contains('.')
+            || PRIVATE_DOMAINS.into_iter().any(is_below)
+            || self.domain.as_deref().is_some_and(is_below)
+            || self.names.contains(&name)
+    }
 }
 
 impl BrowserPolicy {
-    /// `hosts` are host names, with or without a port; `*` allows all names.
-    pub(crate) fn new(options: &Options, local_addr: SocketAddr, hosts: &[String]) -> Self {
-        let checks_host = local_addr.ip().to_canonical().is_loopback()
-            && options.users.is_none()
-            && !hosts.iter().any(|host| host == "*");
+    pub(crate) fn new(options: &Options, access: &AccessOptions) -> Self {
+        let checks_host = !options.authenticates(access.jwt_keys.as_deref())
+            && !access.allowed_hosts.iter().any(|host| host == "*");
+        let listed = access.allowed_hosts.iter().map(String::as_str);
+        let origin = options.allow_origin.as_deref();
+        let of_origin = origin.and_then(|origin| Some(origin.split_once("://")?.1));
+        let domain = access.database_domain.as_deref();
+        let hosts = KnownHosts {
+            names: listed.chain(of_origin).map(host_name).collect(),
+            domain: domain.map(|domain| host_name(domain.trim_matches('.'))),
+        };
         Self {
             origin: options.allow_origin.clone(),
-            hosts: checks_host.then(|| hosts.iter().map(|host| host_name(host)).collect()),
+            hosts: checks_host.then_some(hosts),
+            checks_only_browsers: access.checks_only_browsers,
         }
     }
 
@@ -55,23 +90,26 @@ impl BrowserPolicy {
     }
 
     fn check(&self, headers: &HeaderMap) -> Result<(), &'static str> {
-        let host = || headers.get(HOST).map_or("", text);
+        let host = headers.get(HOST);
         if let Some(origin) = headers.get(ORIGIN).map(text) {
             let allowed = self.origin.as_deref();
             if allowed.is_some_and(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin))
             {
+                // A page can't forge its origin, so the operator has admitted this one.
                 return Ok(());
             }
-            if !is_same_origin(origin, host()) {
+            if !is_same_origin(origin, host.map_or("", text)) {
                 return Err(FOREIGN_ORIGIN);
             }
         }
-        match &self.hosts {
-            Some(hosts) if is_browser(headers) && !is_known_host(host(), hosts) => {
-                Err(FOREIGN_HOST)
-            }
-            _ => Ok(()),
+        // A browser always sends a host name.
+        let (Some(known), Some(host)) = (&self.hosts, host) else {
+            return Ok(());
+        };
+        if known.contains(host) || (self.checks_only_browsers && !is_browser(headers)) {
+            return Ok(());
         }
+        Err(FOREIGN_HOST)
     }
 }
 
@@ -105,15 +143,6 @@ fn is_browser(headers: &HeaderMap) -> bool {
             .any(|name| headers.contains_key(name))
 }
 
-fn is_known_host(host: &str, hosts: &[String]) -> bool {
-    let name = host_name(host);
-    // RFC 6761 reserves `localhost` and its subdomains for the loopback address.
-    name == "localhost"
-        || name.ends_with(".localhost")
-        || name.parse::<IpAddr>().is_ok()
-        || hosts.contains(&name)
-}
-
 /// Removes the port, IPv6 brackets and a trailing dot, and converts to lower case.
 fn host_name(host: &str) -> String {
     let name = match host.strip_prefix('[') {
@@ -130,13 +159,19 @@ mod tests {
 
     const CHROME: (&str, &str) = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) Chrome/140");
 
-    fn policy(address: &str, origin: Option<&str>, hosts: &[&str]) -> BrowserPolicy {
+    const CURL: (&str, &str) = ("user-agent", "curl/8.5.0");
+
+    fn policy(origin: Option<&str>, hosts: &[&str]) -> BrowserPolicy {
         let options = Options {
             allow_origin: origin.map(str::to_owned),
             ..Options::default()
         };
-        let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-        BrowserPolicy::new(&options, address.parse().unwrap(), &hosts)
+        let access = AccessOptions {
+            allowed_hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
+            database_domain: Some("Tenants.test".to_owned()),
+            ..AccessOptions::default()
+        };
+        BrowserPolicy::new(&options, &access)
     }
 
     fn check(
@@ -167,7 +202,7 @@ mod tests {
             ("db:4001", "http://app", Some("*"), true),
             ("db:4001", "https://app", Some("http://app"), false),
         ] {
-            let checked = check(&policy("0.0.0.0:1", allowed, &[]), host, ("origin", origin));
+            let checked = check(&policy(allowed, &[]), host, ("origin", origin));
             let expected = if accepted {
                 Ok(())
             } else {
@@ -178,51 +213,43 @@ mod tests {
     }
 
     #[test]
-    fn a_loopback_node_serves_browsers_under_known_names_only() {
-        let local = policy("127.0.0.1:1", None, &["Db.Test:4001"]);
-        for host in [
-            "localhost:1",
-            "a.localhost.",
-            "127.0.0.1:1",
-            "[::1]:1",
-            "db.test:80",
-        ] {
-            assert_eq!(check(&local, host, CHROME), Ok(()), "{host}");
+    fn every_client_must_use_a_private_or_configured_name() {
+        let listed = policy(Some("https://app.test:8443"), &["Db.Test:4001"]);
+        let known = "localhost:1 a.localhost. 192.0.2.1:1 [::1]:1 [::ffff:192.0.2.1] node-1:4001 \
+            db.local db.Internal:1 db.ns.svc db.ns.svc.cluster.local db.test:80 app.test \
+            tenants.test a.tenants.test";
+        for host in known.split(' ') {
+            assert_eq!(check(&listed, host, CHROME), Ok(()), "{host}");
         }
-        for host in [
-            "example.com",
-            "localhost.example.com",
-            "127.0.0.1.example.com:1",
-        ] {
-            assert_eq!(check(&local, host, CHROME), Err(FOREIGN_HOST), "{host}");
+        let foreign = "example.com localhost.example.com 127.0.0.1.example.com:1 a.db.test \
+            example.nonlocal db.svc.example.com othertenants.test";
+        for host in foreign.split(' ') {
+            for client in [CHROME, CURL] {
+                assert_eq!(check(&listed, host, client), Err(FOREIGN_HOST), "{host}");
+                assert_eq!(check(&policy(None, &["*"]), host, client), Ok(()));
+            }
+        }
+        assert_eq!(listed.check(&HeaderMap::new()), Ok(()));
+        let invalid = HeaderValue::from_bytes(b"\xff.example.com").unwrap();
+        let headers = HeaderMap::from_iter([(HOST, invalid)]);
+        assert_eq!(listed.check(&headers), Err(FOREIGN_HOST));
+    }
+
+    #[test]
+    fn the_clients_of_rqlited_may_use_any_name_unless_they_are_browsers() {
+        let mut rqlited = policy(None, &[]);
+        rqlited.checks_only_browsers = true;
+        let powershell = "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.4.1";
+        for header in [CURL, ("user-agent", powershell), ("sec-fetch-mode", "cors")] {
+            assert_eq!(check(&rqlited, "example.com", header), Ok(()));
         }
         for header in [
+            CHROME,
             ("origin", "http://example.com"),
             ("referer", "http://example.com/"),
             ("sec-fetch-site", "same-origin"),
         ] {
-            assert_eq!(check(&local, "example.com", header), Err(FOREIGN_HOST));
-        }
-    }
-
-    #[test]
-    fn host_is_not_checked_for_non_browsers_or_non_loopback_nodes() {
-        let local = policy("[::1]:1", None, &[]);
-        for header in [
-            ("user-agent", "curl/8.5.0"),
-            (
-                "user-agent",
-                "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.4.1",
-            ),
-            ("sec-fetch-mode", "cors"),
-        ] {
-            assert_eq!(check(&local, "example.com", header), Ok(()));
-        }
-        for policy in [
-            policy("0.0.0.0:1", None, &[]),
-            policy("[::1]:1", None, &["*"]),
-        ] {
-            assert_eq!(check(&policy, "example.com", CHROME), Ok(()));
+            assert_eq!(check(&rqlited, "example.com", header), Err(FOREIGN_HOST));
         }
     }
 }

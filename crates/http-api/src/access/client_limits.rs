@@ -7,6 +7,7 @@
 use crate::CallerLimits;
 use sqlrep_access::AuthCache;
 use sqlrep_env::{Lock, MemoryBudget};
+use sqlrep_service::gate::Denial;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::AtomicBool;
@@ -45,6 +46,8 @@ pub(crate) struct ConnectionPermit {
     pub(crate) client: IpAddr,
     pub(crate) bodies: Arc<MemoryBudget>,
     pub(crate) auth_cache: AuthCache,
+    /// The reason why the owner of the connection gets only probes and metrics.
+    pub(crate) denial: Option<Denial>,
     /// Whether the connection's last response is a change stream.
     pub(crate) is_streaming: AtomicBool,
 }
@@ -106,6 +109,7 @@ impl ClientLimiter {
             client: client.to_canonical(),
             bodies: caller.bodies.clone(),
             auth_cache: AuthCache::default(),
+            denial: None,
             is_streaming: AtomicBool::new(false),
         })
     }

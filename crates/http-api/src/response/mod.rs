@@ -29,6 +29,7 @@ use sqlrep_access::JwtRejection;
 use sqlrep_changes::Cursor;
 use sqlrep_core::{CatalogError, ReadError, Retry, WriteError};
 use sqlrep_service::catalog::DatabaseError;
+use sqlrep_service::gate::Denial;
 use sqlrep_service::messages::{NAMESPACE, NO_USER};
 use sqlrep_service::users::UsersError;
 use sqlrep_service::{AdminError, End, FeedError, FileError, SessionError};
@@ -66,6 +67,12 @@ pub(crate) enum ApiError {
     /// The user lost its access during the request.
     #[error("the outcome is unknown: the user was removed or changed during the request")]
     Revoked,
+    /// The node doesn't serve this client.
+    #[error(transparent)]
+    Denied(#[from] Denial),
+    /// The node stopped serving this client during the request.
+    #[error("the outcome is unknown: {0}")]
+    Interrupted(Denial),
     /// Authentication failed or a permission is missing. The response doesn't reveal which.
     #[error("")]
     Unauthorized,
@@ -195,7 +202,7 @@ impl ApiError {
             | Self::ResponseMemoryFull { .. } => Retry::Safe,
             Self::NoLeader | Self::LeaderUnreachable => Retry::Safe,
             Self::RateLimited | Self::TooManyStreams { .. } => Retry::Safe,
-            Self::QueueTimeout | Self::Revoked => Retry::Ambiguous,
+            Self::QueueTimeout | Self::Revoked | Self::Interrupted(_) => Retry::Ambiguous,
             _ => Retry::Useless,
         }
     }
@@ -210,6 +217,7 @@ impl ApiError {
             Self::Unauthorized | Self::Jwt(_) | Self::UserRequired | Self::Revoked => {
                 StatusCode::UNAUTHORIZED
             }
+            Self::Denied(_) | Self::Interrupted(_) => StatusCode::FORBIDDEN,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::RateLimited

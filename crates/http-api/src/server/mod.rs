@@ -58,23 +58,7 @@ impl Server {
     /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start(listener: TcpListener, api: Api) -> Self {
-        Self::start_with_hosts(listener, api, &[])
-    }
-
-    /// Like [`start`](Self::start), with additional host names that browsers may use. By default, a
-    /// server on a loopback address without authentication accepts browsers only as `localhost` or
-    /// by IP address. `*` allows all names.
-    ///
-    /// # Panics
-    ///
-    /// Panics if called outside a tokio runtime.
-    #[must_use]
-    pub fn start_with_hosts(listener: TcpListener, api: Api, hosts: &[String]) -> Self {
-        let access = AccessOptions {
-            browser_hosts: hosts.to_vec(),
-            ..AccessOptions::default()
-        };
-        Self::start_with_access(listener, api, &access)
+        Self::start_with_access(listener, api, &AccessOptions::default())
     }
 
     /// Like [`start`](Self::start), with additional access control settings.
@@ -151,10 +135,11 @@ impl ClientProtocol for Router {
 
 async fn serve(
     stream: TcpStream,
-    permit: ConnectionPermit,
+    mut permit: ConnectionPermit,
     router: Arc<Router>,
     mut shutdown: ShutdownSignal,
 ) {
+    permit.denial = router.authorizer.gate.check_owner(&stream).await.err();
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "failed to set TCP_NODELAY; responses may be delayed");
     }
@@ -184,7 +169,7 @@ async fn serve_requests(
     let service = service_fn(|mut request| {
         let (router, permit, upgrade) = (&router, &permit, &upgrade);
         async move {
-            Ok::<_, Infallible>(match upgrade.handle(router, &mut request) {
+            Ok::<_, Infallible>(match upgrade.handle(router, &mut request, permit) {
                 Some(response) => response,
                 None => router.handle(request, permit).await,
             })

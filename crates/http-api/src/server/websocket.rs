@@ -2,6 +2,7 @@
 //! clients.
 
 use crate::access::auth::Login;
+use crate::access::client_limits::ConnectionPermit;
 use crate::access::revocation::Revocation;
 use crate::request::selector::Selector;
 use crate::response::{ApiError, Response, empty, with_body};
@@ -23,6 +24,7 @@ use sqlrep_hrana::{
 use sqlrep_service::ShutdownSignal;
 use std::borrow::Cow;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
@@ -36,14 +38,22 @@ fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
 
 impl Upgrade {
     /// Returns the response to a WebSocket upgrade request, or `None` for any other request.
-    pub(crate) fn handle<B>(&self, router: &Router, request: &mut Request<B>) -> Option<Response> {
+    pub(crate) fn handle<B>(
+        &self,
+        router: &Router,
+        request: &mut Request<B>,
+        permit: &ConnectionPermit,
+    ) -> Option<Response> {
         let headers = request.headers();
         let is_upgrade =
             text(headers, &UPGRADE).is_some_and(|word| word.eq_ignore_ascii_case("websocket"));
         if !is_upgrade || request.method() != Method::GET {
             return None;
         }
-        // The ordinary path reports an invalid selector.
+        // The ordinary path reports a denial, and an invalid selector.
+        if permit.denial.is_some() || router.authorizer.gate.check_users().is_err() {
+            return None;
+        }
         let (selector, "/") = router.selector(request.uri().path(), headers).ok()? else {
             return None;
         };
@@ -115,7 +125,8 @@ impl Upgrade {
                     options,
                 );
                 let revocation = authenticator.revocation.as_ref();
-                if let Err(error) = Revocation::guard(revocation, Box::pin(session)).await {
+                let session = pin!(router.authorizer.guard(Box::pin(session)));
+                if let Err(error) = Revocation::guard(revocation, session).await.flatten() {
                     tracing::debug!(%error, "closed a WebSocket");
                 }
             }

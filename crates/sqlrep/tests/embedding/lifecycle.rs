@@ -23,6 +23,26 @@ async fn handles_fail_after_a_shutdown_or_drop_and_the_directory_reopens() {
 }
 
 #[tokio::test]
+async fn a_network_address_needs_authentication_or_the_explicit_choice() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = Node::builder(data.path().join("raft")).raft_address("0.0.0.0:0");
+    let cases = [
+        (raft.advertised_raft_address("127.0.0.1:1"), "secret_file"),
+        #[cfg(feature = "server")]
+        (
+            Node::builder(data.path().join("http")).http_address("0.0.0.0:0"),
+            "auth_file",
+        ),
+    ];
+    for (builder, remedy) in cases {
+        let error = builder.clone().start().await.unwrap_err().to_string();
+        assert!(error.contains(remedy), "{error}");
+        let node = builder.allow_unauthenticated().start().await.unwrap();
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn shutdown_lets_an_open_transaction_finish() {
     let Single { db, node, data } = single(|node| node).await;
     let (begun, closing) = (Notify::new(), Notify::new());

@@ -156,8 +156,7 @@ pub(crate) struct NodeArguments {
           help_heading = MOUNTS)]
     pub(crate) mount_writer_timeout: Option<Period>,
 
-    /// Address on which the HTTP API listens. Default: 127.0.0.1:4001; loopback only, because TLS
-    /// is off by default
+    /// Address on which the HTTP API listens. Default: 127.0.0.1:4001
     #[arg(long, env = "SQLREP_HTTP_ADDR", value_name = "HOST:PORT", help_heading = NETWORK)]
     pub(crate) http_addr: Option<Address>,
 
@@ -166,8 +165,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_HTTP_ADV_ADDR", value_name = "HOST:PORT", help_heading = NETWORK)]
     pub(crate) http_adv_addr: Option<Address>,
 
-    /// Address on which this node listens for other nodes. Default: 127.0.0.1:4002; loopback only,
-    /// because TLS is off by default
+    /// Address on which this node listens for other nodes. Default: 127.0.0.1:4002
     #[arg(long, env = "SQLREP_RAFT_ADDR", value_name = "HOST:PORT", help_heading = NETWORK)]
     pub(crate) raft_addr: Option<Address>,
 
@@ -191,12 +189,17 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_HTTP_ALLOW_ORIGIN", value_name = "ORIGIN", help_heading = NETWORK)]
     pub(crate) http_allow_origin: Option<String>,
 
-    /// Additional host names through which browsers may call a node that listens on loopback
-    /// without --auth, separated by commas, or * for all. Default: only localhost, IP addresses and
-    /// the node's own names
+    /// Public host names under which clients may call a node without authentication, separated by
+    /// commas, or * for all. Default: only IP addresses, private names and the node's own names
     #[arg(long, env = "SQLREP_HTTP_ALLOW_HOST", value_name = "NAME,…", value_delimiter = ',',
           help_heading = NETWORK)]
     pub(crate) http_allow_host: Vec<String>,
+
+    /// Give anyone full access through the ports that don't authenticate, even on a network address
+    /// or on a node with a mount. Default: false
+    #[arg(long, env = "SQLREP_ALLOW_UNAUTHENTICATED", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = TLS)]
+    pub(crate) allow_unauthenticated: Option<bool>,
 
     /// JSON file with users and their permissions, in rqlite's format. It is reloaded when it
     /// changes. Default: none; every client has all permissions

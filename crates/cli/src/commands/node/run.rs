@@ -3,13 +3,13 @@
 use super::first_start::{FirstStart, FormError};
 use super::settings::NodeSettings;
 use super::sources::NodeCommand;
-use super::{allocator, choose_data, mistakes, ready};
+use super::{allocator, choose_data, mistakes, ready, security};
 use crate::exit::Exit;
 use crate::output::version::VERSION;
 use crate::output::{logging, terminal};
 use sqlrep_access::AccessError;
 use sqlrep_core::NodeId;
-use sqlrep_node::{Failure, NodeError, NodeOptions};
+use sqlrep_node::{Failure, NodeError};
 use sqlrep_server::{Server, ServerError};
 use std::io;
 use std::path::Path;
@@ -44,6 +44,7 @@ fn describe(error: &ServerError) -> String {
             "failed to listen on --{protocol}-addr {address}: {source}; stop the process that uses \
              this address, or choose another address"
         ),
+        ServerError::OpenPorts(ports) => security::describe_open_ports(ports),
         ServerError::RqliteUnverified { database, .. } => {
             let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
             let command = choose_data::command(words, database);
@@ -62,7 +63,7 @@ impl RunError {
             Self::Ready(_) | Self::Access(_) => return Exit::Usage,
         };
         match error {
-            ServerError::Options(_) => Exit::Usage,
+            ServerError::Options(_) | ServerError::OpenPorts(_) => Exit::Usage,
             ServerError::Listen { .. } => Exit::AddressInUse,
             ServerError::Node(error) => startup_exit(error),
             ServerError::Failure(Failure::Disk(_)) => Exit::Disk,
@@ -100,7 +101,8 @@ pub(crate) fn run(command: &NodeCommand, program: Program) -> Exit {
         command,
         program,
         |_| (),
-        |node| {
+        |settings| {
+            let node = &mut settings.server.node;
             // An operator who has nodes removed automatically doesn't mean them to stay away.
             let reap_after = [node.reap_voter_after, node.reap_learner_after];
             node.rejoin_after_removal = reap_after.iter().flatten().any(|time| !time.is_zero());
@@ -116,7 +118,16 @@ pub(crate) fn run_as_rqlited(
     program: Program,
     default_id: Option<&str>,
 ) -> Exit {
-    run_with(command, program, create_raft_directory, |node| {
+    run_with(command, program, create_raft_directory, |settings| {
+        // rqlited serves anyone under any name. Only a browser that calls a loopback address under
+        // a public name is rejected, because that is DNS rebinding.
+        let server = &mut settings.server;
+        server.node.allow_unauthenticated = true;
+        server.checks_only_browsers = true;
+        if !settings.http_address.is_loopback() {
+            server.allowed_hosts.push("*".to_owned());
+        }
+        let node = &mut server.node;
         node.rejoin_after_removal = true;
         let address = default_id.or(node.raft_advertised.as_deref());
         if let (None, Some(address)) = (node.node_id, address) {
@@ -140,10 +151,10 @@ fn run_with(
     command: &NodeCommand,
     program: Program,
     started: fn(&Path),
-    adapt: impl FnOnce(&mut NodeOptions) -> Result<(), String>,
+    adapt: impl FnOnce(&mut NodeSettings) -> Result<(), String>,
 ) -> Exit {
     let prepared = NodeSettings::read(command).and_then(|mut settings| {
-        adapt(&mut settings.server.node)?;
+        adapt(&mut settings)?;
         logging::start(settings.log_format, &settings.log_level)?;
         Ok(settings)
     });

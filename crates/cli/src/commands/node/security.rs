@@ -1,10 +1,11 @@
 //! The flags for TLS and authentication.
 
 use super::arguments::NodeArguments;
+use crate::flags::address::Address;
 use sqlrep_access::{Acceptor, AccessError, Connector, Identity, JwtKeys, Trust, Users};
 use sqlrep_env::Env;
 use sqlrep_http_api::Tls;
-use sqlrep_node::LinkTls;
+use sqlrep_node::{LinkTls, OpenPorts, Port};
 use sqlrep_server::ServerOptions;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,10 +22,6 @@ struct PortTls {
 }
 
 impl PortTls {
-    fn requires_certificate(&self) -> bool {
-        self.incoming.is_some()
-    }
-
     fn acceptor(&self) -> Result<Arc<Acceptor>, AccessError> {
         Acceptor::new(self.own.clone(), self.incoming.clone()).map(Arc::new)
     }
@@ -107,37 +104,39 @@ impl Security {
                 acceptor: port.acceptor()?,
                 plain_too: self.tls_optional,
             });
-            server.peers_are_authenticated = port.requires_certificate() && !self.tls_optional;
         }
         server.join_as.clone_from(&self.join_as);
         Ok(())
     }
 
-    /// Describes the protection that the client ports lack, for use in a warning.
-    pub(super) fn client_weakness(&self) -> Option<&'static str> {
-        match (&self.http, &self.users) {
-            (None, None) if self.jwt_keys.is_some() => {
-                Some("without TLS, so tokens are sent in clear text")
-            }
-            (None, None) => Some("without TLS or passwords"),
-            (None, Some(_)) => Some("without TLS, so passwords are sent in clear text"),
-            (Some(tls), None) if !tls.requires_certificate() && self.jwt_keys.is_none() => {
-                Some("without passwords or client certificates")
-            }
-            _ => None,
-        }
+    /// Returns a warning if clients send their credentials to `http` over a network without TLS.
+    pub(super) fn clear_text_warning(&self, http: &Address) -> Option<String> {
+        let has_credentials = self.users.is_some() || self.jwt_keys.is_some();
+        (has_credentials && self.http.is_none() && !http.is_loopback()).then(|| {
+            format!(
+                "--http-addr {http} has no TLS, so passwords and tokens are sent in clear text; \
+                 use it only on a trusted network"
+            )
+        })
     }
+}
 
-    /// Describes the protection that the Raft port lacks, for use in a warning.
-    pub(super) fn peer_weakness(&self) -> Option<&'static str> {
-        match &self.nodes {
-            None => Some("without TLS, so anyone who can reach it can pose as a node"),
-            Some(tls) if !tls.requires_certificate() => {
-                Some("and accepts nodes without a certificate")
-            }
-            Some(_) => None,
-        }
-    }
+/// Explains to an operator how to protect or to open `ports`.
+pub(super) fn describe_open_ports(ports: &OpenPorts) -> String {
+    let lines = ports.0.iter().map(|Port { name, address, .. }| {
+        let remedy = match *name {
+            Port::RAFT => "--node-secret on every node, without --tls-optional",
+            "http" => "--auth",
+            _ => "--http-verify-client, without --tls-optional",
+        };
+        format!("  --{name}-addr {address} needs {remedy}\n")
+    });
+    format!(
+        "a port on a network address must authenticate:\n{}sqlrep init sets this up; see \
+         docs/operating/security.md. To give anyone on the network full access instead, add \
+         --allow-unauthenticated, or set SQLREP_ALLOW_UNAUTHENTICATED=true",
+        String::from_iter(lines)
+    )
 }
 
 fn client_tls(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {

@@ -30,6 +30,7 @@ pub(super) struct NodeSettings {
     /// loads from files.
     pub(super) server: ServerOptions,
     pub(super) security: Security,
+    pub(super) http_address: Address,
     pub(super) first_start: Option<FirstStart>,
     pub(super) memory_limit_bytes: Option<u64>,
     pub(super) log_format: LogFormat,
@@ -59,7 +60,7 @@ impl NodeSettings {
         check_nonzero(&arguments)?;
         configure_node(&arguments, &mut server.node)?;
         configure_http(&arguments, &mut server.http)?;
-        let ports = configure_ports(&arguments, &mut server)?;
+        let http_address = configure_ports(&arguments, &mut server)?;
         backup::configure(&arguments, &mut server)?;
         server.mounts = super::mount::mounts(&arguments)?;
         server.reports_unreplicated = true;
@@ -77,12 +78,12 @@ impl NodeSettings {
         let log_level = arguments.log_level.unwrap_or(LEVEL_DEFAULT.to_owned());
         logging::filter(&log_level)?;
         server.node.check().map_err(|error| error.to_string())?;
-        let warning = |port: &Port| port.exposure_warning(&security);
-        warnings.extend(ports.iter().filter_map(warning));
+        warnings.extend(security.clear_text_warning(&http_address));
         Ok(Self {
             server,
             warnings,
             security,
+            http_address,
             first_start,
             memory_limit_bytes: arguments.memory.as_ref().map(|memory| memory.1),
             log_format: arguments.log_format.unwrap_or_default(),
@@ -127,6 +128,7 @@ fn check_nonzero(arguments: &NodeArguments) -> Result<(), String> {
 fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(), String> {
     node.mode = arguments.mode.map(Mode::to_node_mode);
     node.node_id = arguments.node_id;
+    node.allow_unauthenticated = arguments.allow_unauthenticated.unwrap_or(false);
     node.cluster_settings = cluster_settings(arguments)?;
     node.mirror.clone_from(&arguments.mirror);
     let named = arguments.mirror_database.iter().cloned();
@@ -252,9 +254,6 @@ fn check_host(host: &str) -> Result<(), String> {
     ))
 }
 
-/// The name of the port for other nodes. All other ports are for clients.
-const RAFT: &str = "raft";
-
 /// A listening port, as configured by `--NAME-addr` and `--NAME-adv-addr`.
 struct Port {
     name: &'static str,
@@ -281,27 +280,13 @@ impl Port {
             advertised,
         })
     }
-
-    /// Returns a warning if other hosts can reach the port without encryption or authentication.
-    fn exposure_warning(&self, security: &Security) -> Option<String> {
-        let Self { name, address, .. } = self;
-        let weakness = match *name {
-            RAFT => security.peer_weakness(),
-            _ => security.client_weakness(),
-        };
-        let weakness = weakness.filter(|_| !address.is_loopback())?;
-        Some(format!(
-            "--{name}-addr {address} is open to the network {weakness}; use it only on a trusted \
-             network"
-        ))
-    }
 }
 
-/// Sets all addresses, registers the additional client protocols, and returns the ports.
+/// Sets all addresses, registers the additional client protocols, and returns the HTTP address.
 fn configure_ports(
     arguments: &NodeArguments,
     server: &mut ServerOptions,
-) -> Result<Vec<Port>, String> {
+) -> Result<Address, String> {
     let or_loopback =
         |address: &Option<Address>, port| address.clone().unwrap_or(Address::loopback(port));
     let http = or_loopback(&arguments.http_addr, HTTP_PORT);
@@ -310,16 +295,14 @@ fn configure_ports(
     server.node.http_advertised = http.advertised.to_string();
     for host in &arguments.http_allow_host {
         check_host(host)?;
-        server.browser_hosts.push(host.clone());
+        server.allowed_hosts.push(host.clone());
     }
-    let own_hosts = [&http.address, &http.advertised].map(ToString::to_string);
-    server.browser_hosts.extend(own_hosts);
     server
         .database_domain
         .clone_from(&arguments.database_domain);
 
     let raft = or_loopback(&arguments.raft_addr, RAFT_PORT);
-    let raft = Port::new(RAFT, raft, arguments.raft_adv_addr.as_ref())?;
+    let raft = Port::new("raft", raft, arguments.raft_adv_addr.as_ref())?;
     server.node.raft_address = raft.address.to_string();
     server.node.raft_advertised = Some(raft.advertised.to_string());
 
@@ -336,7 +319,7 @@ fn configure_ports(
             ));
         }
     }
-    Ok(ports)
+    Ok(ports[0].address.clone())
 }
 
 /// Registers `protocol` if its `--NAME-addr` is set.

@@ -56,10 +56,9 @@ fn the_allowed_origin_reaches_the_http_options() {
 }
 
 #[test]
-fn browsers_may_use_the_allowed_and_the_nodes_own_host_names() {
-    let flags = ["--http-allow-host=a.test,b.test", "--http-adv-addr=db:80"];
-    let hosts = settings(&flags).unwrap().server.browser_hosts;
-    assert_eq!(hosts, ["a.test", "b.test", "127.0.0.1:4001", "db:80"]);
+fn clients_may_use_the_allowed_host_names() {
+    let read = settings(&["--http-allow-host=a.test,b.test"]).unwrap();
+    assert_eq!(read.server.allowed_hosts, ["a.test", "b.test"]);
 }
 
 #[test]
@@ -134,10 +133,10 @@ fn errors_for_invalid_values_name_the_flag() {
 }
 
 #[test]
-fn unprotected_public_addresses_cause_warnings() {
-    let open = settings(&["--http-addr=10.0.0.1:4001", "--raft-addr=db1:4002"]).unwrap();
-    assert_eq!(open.warnings.len(), 2);
-    assert!(open.warnings[0].contains("without TLS"));
+fn passwords_on_a_network_without_tls_cause_a_warning() {
+    let warnings = |address| settings(&["--auth=users.json", address]).unwrap().warnings;
+    assert!(warnings("--http-addr=127.0.0.1:4001").is_empty());
+    assert!(warnings("--http-addr=10.0.0.1:4001")[0].contains("clear text"));
 }
 
 #[test]
