@@ -5,7 +5,9 @@ mod downloads;
 mod object;
 mod s3;
 mod sftp;
+mod sftp_notes;
 mod sftp_session;
+mod sftp_temporary;
 mod ssh;
 mod unlisted;
 

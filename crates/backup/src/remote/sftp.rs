@@ -1,11 +1,12 @@
 //! A backup store on an SFTP server, such as OpenSSH's.
 //!
-//! A file is written under a temporary name, synced if the server supports that, given its
-//! modification time, and renamed. After a connection fails, the next call reconnects.
+//! Every file is written under a temporary name, synced if the server supports that, and renamed.
+//! After a connection fails, the next call reconnects.
 
-use super::ABANDONED_AFTER;
-use super::sftp_session::{SftpSession, has_status};
+use super::sftp_session::{SftpSession, is_missing};
+use super::sftp_temporary::{FILE_SUFFIX, Leftovers, NOTE_SUFFIX, is_temporary};
 use super::ssh::{HostKey, Login, connect};
+use super::{ABANDONED_AFTER, sftp_notes};
 use crate::credentials::time_until;
 use crate::error::BackupError;
 use crate::store::foreign::{GENERATIONS, VERSION_0_3, is_generation};
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use russh::client::Handle;
 use russh_sftp::client::error::Error as SftpError;
-use russh_sftp::protocol::{FileAttributes, StatusCode};
+use russh_sftp::protocol::FileAttributes;
 use std::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,9 +27,6 @@ use tokio::time::timeout;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Maximum number of bytes that are read of a lease or a marker.
-const NOTE_BYTES_MAX: u64 = 32 << 10;
 
 /// A store that keeps its files below a directory on an SFTP server.
 #[derive(Clone)]
@@ -41,6 +39,7 @@ pub(crate) struct Sftp {
     pub(crate) names: KeyLayout,
     /// The session for the configured directory, which all backups below it share.
     session: Arc<Mutex<Option<Session>>>,
+    leftovers: Arc<Leftovers>,
 }
 
 #[derive(Clone)]
@@ -134,26 +133,23 @@ impl Session {
         }
     }
 
-    /// Deletes the old temporary files that lost connections and killed processes have left.
+    /// Deletes the old temporary files, such as those that killed processes have left.
     async fn remove_abandoned(&self) -> Result<(), SftpError> {
-        for level in Level::all() {
-            let entries = match self.sftp.list(&self.level(level)).await {
+        for level in Level::all().map(Some).chain([None]) {
+            let directory = level.map_or_else(|| self.below(""), |level| self.level(level) + "/");
+            let entries = match self.sftp.list(&directory).await {
                 Err(error) if is_missing(&error) => continue,
                 entries => entries?,
             };
             for entry in entries {
-                let name = entry
-                    .filename
-                    .strip_suffix(".tmp")
-                    .and_then(|name| name.rsplit_once('.'));
-                let is_own = name.is_some_and(|(name, _)| FileId::parse(level, name).is_some());
+                let is_own = is_temporary(level, &entry.filename);
                 let seconds = entry
                     .attrs
                     .mtime
                     .map(|time| i64::from(time) + ABANDONED_AFTER.as_secs());
                 let abandoned_at = seconds.and_then(|time| Timestamp::from_second(time).ok());
                 if is_own && abandoned_at.is_some_and(|time| time_until(time).is_zero()) {
-                    let path = format!("{}/{}", self.level(level), entry.filename);
+                    let path = format!("{directory}{}", entry.filename);
                     self.sftp.raw.remove(path).await?;
                 }
             }
@@ -170,6 +166,7 @@ impl Sftp {
             subdirectory: String::new(),
             names: KeyLayout::Decimal,
             session: Arc::default(),
+            leftovers: Arc::default(),
         }
     }
 
@@ -231,6 +228,35 @@ impl Sftp {
         }
     }
 
+    /// Runs one attempt to write `path`. `write` gets a temporary path, and returns whether it has
+    /// renamed that file.
+    async fn upload<F: Future<Output = Result<bool, SftpError>>>(
+        &self,
+        session: &Session,
+        path: &str,
+        suffix: &str,
+        write: impl FnOnce(String) -> F,
+    ) -> Result<bool, BackupError> {
+        let attempt = async {
+            self.leftovers.remove(&session.sftp).await?;
+            let file = self.leftovers.begin(path, suffix);
+            let written = write(file.path.clone()).await;
+            if matches!(written, Ok(true)) {
+                file.finish();
+            } else {
+                drop(file);
+                // After a failure, the next attempt deletes the file.
+                self.leftovers.remove(&session.sftp).await.ok();
+            }
+            written
+        };
+        let written = tokio::select! {
+            written = attempt => written,
+            () = session.closed() => Err(SftpError::IO("the connection was lost".to_owned())),
+        };
+        self.check(path, written).await
+    }
+
     /// Returns whether the directory `path` is readable and has an entry whose name satisfies
     /// `wanted`.
     async fn has_entry(&self, path: &str, wanted: fn(&str) -> bool) -> Result<bool, BackupError> {
@@ -240,10 +266,6 @@ impl Sftp {
         };
         Ok(entries.iter().any(|entry| wanted(&entry.filename)))
     }
-}
-
-fn is_missing(error: &SftpError) -> bool {
-    has_status(error, StatusCode::NoSuchFile)
 }
 
 #[async_trait]
@@ -299,49 +321,45 @@ impl Store for Sftp {
         let (level, path) = (session.level(file.level), session.path(file));
         self.check(&level, session.sftp.create_directory(&level).await)
             .await?;
-        let temp_path = format!("{path}.{}.tmp", std::process::id());
-        let store = async {
-            let stored = session
-                .store(&temp_path, &path, unix_ms, &mut content)
-                .await;
-            if !matches!(stored, Ok(true)) {
-                // Cleanup is best effort: listings ignore a leftover temporary file.
-                session.sftp.raw.remove(&temp_path).await.ok();
-            }
-            stored
+        let (session, path) = (&session, &path);
+        let store = |temp_path: String| async move {
+            session.store(&temp_path, path, unix_ms, &mut content).await
         };
-        let stored = tokio::select! {
-            stored = store => stored,
-            () = session.closed() => Err(SftpError::IO("the connection was lost".to_owned())),
-        };
-        self.check(&path, stored).await
+        self.upload(session, path, FILE_SUFFIX, store).await
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
         let session = self.session().await?;
         let path = session.path(file);
-        let removed = session.sftp.raw.remove(&path).await;
-        self.check_found(&path, removed).await.map(drop)
+        let removed = session.sftp.remove_if_present(&path).await;
+        self.check(&path, removed).await
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
         let session = self.session().await?;
         let path = session.below(name);
-        let text = session.sftp.read(&path, 0..NOTE_BYTES_MAX).await;
-        self.check_found(&path, text).await
+        let text = sftp_notes::read(&session.sftp, &path).await;
+        self.check(&path, text).await
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
         let session = self.session().await?;
-        let (sftp, path) = (&session.sftp, session.below(name));
+        let sftp = &*session.sftp;
+        let path = &session.below(name);
         let Some(text) = text else {
-            let removed = sftp.raw.remove(&path).await;
-            return self.check_found(&path, removed).await.map(drop);
+            // Otherwise a late rename could bring the note back.
+            self.check(path, self.leftovers.remove(sftp).await).await?;
+            return self.check(path, sftp_notes::remove(sftp, path).await).await;
         };
-        self.check(&path, sftp.create_directory(&session.directory).await)
+        self.check(path, sftp.create_directory(&session.directory).await)
             .await?;
-        self.check(&path, sftp.write_small(&path, &text).await)
-            .await
+        let replace = |temp_path: String| async move {
+            sftp.write_small(&temp_path, &text).await?;
+            sftp_notes::replace(sftp, &temp_path, path).await?;
+            Ok(true)
+        };
+        let replaced = self.upload(&session, path, NOTE_SUFFIX, replace).await;
+        replaced.map(drop)
     }
 
     async fn has_directory(&self) -> Result<bool, BackupError> {

@@ -10,8 +10,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use russh_sftp::client::RawSftpSession;
 use russh_sftp::client::error::Error as SftpError;
-use russh_sftp::extensions::FSYNC;
-use russh_sftp::protocol::{File, FileAttributes, OpenFlags, StatusCode};
+use russh_sftp::extensions::{FSYNC, HardlinkExtension};
+use russh_sftp::protocol::{File, FileAttributes, OpenFlags, Packet, StatusCode};
 use std::ops::Range;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -27,21 +27,29 @@ const WRITE_BYTES: usize = 32 << 10;
 /// Maximum number of write requests in flight for one file.
 const WRITES: usize = 16;
 
-/// Timeout for a response. On a slow link, a request waits for all requests that precede it. A dead
-/// connection is detected earlier, by SSH keepalives.
+/// Timeout for a response. On a slow link, a request waits for all requests that precede it. SSH
+/// keepalives detect a dead connection earlier, unless an upload has filled its send buffer.
 const RESPONSE_TIMEOUT_SECONDS: u64 = 120;
+
+/// OpenSSH's extension for a rename that replaces its target atomically.
+pub(super) const POSIX_RENAME: &str = "posix-rename@openssh.com";
 
 /// An SFTP session.
 pub(super) struct SftpSession {
     pub(super) raw: RawSftpSession,
     /// Whether the server has OpenSSH's extension for syncing a file.
     can_sync: bool,
+    has_posix_rename: bool,
     writes_in_flight: usize,
 }
 
 /// Returns whether `error` is a response of the server with this code.
-pub(super) fn has_status(error: &SftpError, code: StatusCode) -> bool {
+fn has_status(error: &SftpError, code: StatusCode) -> bool {
     matches!(error, SftpError::Status(status) if status.status_code == code)
+}
+
+pub(super) fn is_missing(error: &SftpError) -> bool {
+    has_status(error, StatusCode::NoSuchFile)
 }
 
 impl SftpSession {
@@ -51,19 +59,46 @@ impl SftpSession {
     ) -> Result<Self, SftpError> {
         let raw = RawSftpSession::new(channel);
         raw.set_timeout(RESPONSE_TIMEOUT_SECONDS);
-        let can_sync = raw.init().await?.extensions.contains_key(FSYNC);
+        let extensions = raw.init().await?.extensions;
         Ok(Self {
             raw,
-            can_sync,
+            can_sync: extensions.contains_key(FSYNC),
+            has_posix_rename: extensions.contains_key(POSIX_RENAME),
             writes_in_flight: if writes_concurrently { WRITES } else { 1 },
         })
     }
 
     pub(super) async fn exists(&self, path: &str) -> Result<bool, SftpError> {
         match self.raw.stat(path).await {
-            Err(error) if has_status(&error, StatusCode::NoSuchFile) => Ok(false),
+            Err(error) if is_missing(&error) => Ok(false),
             found => found.map(|_| true),
         }
+    }
+
+    pub(super) async fn remove_if_present(&self, path: &str) -> Result<(), SftpError> {
+        match self.raw.remove(path).await {
+            Err(error) if is_missing(&error) => Ok(()),
+            removed => removed.map(drop),
+        }
+    }
+
+    /// Renames a file, and replaces an existing target if the server can.
+    pub(super) async fn rename_over(&self, from: &str, to: &str) -> Result<(), SftpError> {
+        if self.has_posix_rename {
+            // The two extensions have the same arguments.
+            let paths = HardlinkExtension {
+                oldpath: from.to_owned(),
+                newpath: to.to_owned(),
+            };
+            let arguments: Vec<u8> = paths.try_into()?;
+            match self.raw.extended(POSIX_RENAME, arguments).await? {
+                Packet::Status(status) if status.status_code == StatusCode::Ok => return Ok(()),
+                // A gateway may announce the extension although its storage lacks it.
+                Packet::Status(_) => {}
+                _ => return Err(SftpError::UnexpectedPacket),
+            }
+        }
+        self.raw.rename(from, to).await.map(drop)
     }
 
     /// Closes a handle, and returns the result of the work that was done with it.

@@ -183,7 +183,8 @@ impl Store for DirectoryStore {
                 let mut new = create_locked(&this.directory, "note")?;
                 new.write_all(&text)?;
                 new.as_file().sync_all()?;
-                new.persist(&path).map(drop).map_err(|error| error.error)
+                new.persist(&path).map_err(|error| error.error)?;
+                sync_directory(&this.directory)
             };
             write().map_err(store_error(&path))
         })

@@ -1,8 +1,10 @@
 //! Tests the store against a restrictive SFTP server on loopback. The server has one channel, only
-//! AES-CTR and NIST curves, takes the password only at a prompt, can't set times, and replaces
-//! files when it renames.
+//! AES-CTR and NIST curves, takes the password only at a prompt, can't set times, and by default
+//! replaces files when it renames.
 
 use crate::fake_cloud::{content, lookup, put, snapshot};
+use crate::remote::sftp_session::POSIX_RENAME;
+use crate::store::Content;
 use crate::{Destination, Level, Store};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -11,24 +13,47 @@ use russh::keys::ssh_key::private::Ed25519Keypair;
 use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};
 use russh::server::{self, Auth, ChannelOpenHandle, Msg, Response, Session};
 use russh::{Channel, ChannelId, Preferred, cipher, kex};
+use russh_sftp::extensions::HardlinkExtension;
 use russh_sftp::protocol::{
-    Attrs, Data, File, FileAttributes, Handle, Name, OpenFlags, Status, StatusCode,
+    Attrs, Data, File, FileAttributes, Handle, Name, OpenFlags, Packet, Status, StatusCode, Version,
 };
+use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 
+/// How a server renames a file whose target exists.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Rename {
+    Replaces,
+    Fails,
+    /// Fails, but OpenSSH's extension replaces the target.
+    HasExtension,
+}
+
 /// Serves the files below `root`. The login directory is `/home`, and a handle is a path.
+#[derive(Clone)]
 struct Files {
     root: PathBuf,
     unread: Vec<File>,
+    rename: Rename,
+    /// The number of changes before an outage, in which no change takes effect.
+    changes_left: Arc<AtomicUsize>,
 }
 
 impl Files {
+    fn count_change(&self) -> Result<(), StatusCode> {
+        let left = self.changes_left.load(SeqCst).checked_sub(1);
+        self.changes_left
+            .store(left.ok_or(StatusCode::Failure)?, SeqCst);
+        Ok(())
+    }
+
     fn resolve(&self, path: &str) -> PathBuf {
         match path.strip_prefix('/') {
             Some(path) => self.root.join(path),
@@ -70,6 +95,27 @@ impl russh_sftp::server::Handler for Files {
         StatusCode::OpUnsupported
     }
 
+    async fn init(&mut self, _: u32, _: HashMap<String, String>) -> Result<Version, StatusCode> {
+        let mut version = Version::new();
+        if self.rename == Rename::HasExtension {
+            version.extensions.insert(POSIX_RENAME.into(), "1".into());
+        }
+        Ok(version)
+    }
+
+    async fn extended(
+        &mut self,
+        id: u32,
+        name: String,
+        data: Vec<u8>,
+    ) -> Result<Packet, StatusCode> {
+        assert_eq!(name, POSIX_RENAME);
+        self.count_change()?;
+        let paths: HardlinkExtension = russh_sftp::de::from_bytes(&mut data.into()).unwrap();
+        let renamed = fs::rename(self.resolve(&paths.oldpath), self.resolve(&paths.newpath));
+        done(id, renamed).map(Packet::Status)
+    }
+
     async fn open(
         &mut self,
         id: u32,
@@ -78,6 +124,7 @@ impl russh_sftp::server::Handler for Files {
         _: FileAttributes,
     ) -> Result<Handle, StatusCode> {
         if flags.contains(OpenFlags::CREATE) {
+            self.count_change()?;
             fs::write(self.resolve(&handle), "").map_err(to_code)?;
         }
         self.seek(&handle, 0).map(|_| Handle { id, handle })
@@ -112,6 +159,7 @@ impl russh_sftp::server::Handler for Files {
         offset: u64,
         data: Vec<u8>,
     ) -> Result<Status, StatusCode> {
+        self.count_change()?;
         done(id, self.seek(&path, offset)?.write_all(&data))
     }
 
@@ -131,6 +179,7 @@ impl russh_sftp::server::Handler for Files {
     }
 
     async fn remove(&mut self, id: u32, path: String) -> Result<Status, StatusCode> {
+        self.count_change()?;
         done(id, fs::remove_file(self.resolve(&path)))
     }
 
@@ -149,12 +198,16 @@ impl russh_sftp::server::Handler for Files {
     }
 
     async fn rename(&mut self, id: u32, from: String, to: String) -> Result<Status, StatusCode> {
+        if self.rename != Rename::Replaces && self.resolve(&to).exists() {
+            return Err(StatusCode::Failure);
+        }
+        self.count_change()?;
         done(id, fs::rename(self.resolve(&from), self.resolve(&to)))
     }
 }
 
-/// One SSH connection. Its root is taken by the first channel.
-struct Connection(Option<PathBuf>);
+/// One SSH connection. Its files are taken by the first channel.
+struct Connection(Option<Files>);
 
 impl server::Handler for Connection {
     type Error = russh::Error;
@@ -182,9 +235,9 @@ impl server::Handler for Connection {
         reply: ChannelOpenHandle,
         _: &mut Session,
     ) -> Result<(), russh::Error> {
-        let (root, unread) = (self.0.take().ok_or(russh::Error::Disconnect)?, Vec::new());
+        let files = self.0.take().ok_or(russh::Error::Disconnect)?;
         reply.accept().await;
-        russh_sftp::server::run(channel.into_stream(), Files { root, unread }).await;
+        russh_sftp::server::run(channel.into_stream(), files).await;
         Ok(())
     }
 
@@ -203,10 +256,15 @@ struct Server {
     port: u16,
     /// The public ECDSA key. The server prefers its Ed25519 key.
     host_key: String,
+    changes_left: Arc<AtomicUsize>,
 }
 
 impl Server {
     async fn start() -> Self {
+        Self::start_with(Rename::Replaces).await
+    }
+
+    async fn start_with(rename: Rename) -> Self {
         let root = TempDir::new().unwrap();
         fs::create_dir_all(root.path().join("home/.ssh")).unwrap();
         let curve = EcdsaCurve::NistP256;
@@ -227,14 +285,18 @@ impl Server {
             ..server::Config::default()
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (port, path) = (
-            listener.local_addr().unwrap().port(),
-            root.path().to_owned(),
-        );
+        let port = listener.local_addr().unwrap().port();
+        let changes_left = Arc::new(AtomicUsize::new(usize::MAX));
+        let files = Files {
+            root: root.path().to_owned(),
+            unread: Vec::new(),
+            rename,
+            changes_left: changes_left.clone(),
+        };
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 stream.set_nodelay(true).unwrap();
-                let connection = Connection(Some(path.clone()));
+                let connection = Connection(Some(files.clone()));
                 tokio::spawn(
                     server::run_stream(config.clone(), stream, connection)
                         .await
@@ -246,11 +308,17 @@ impl Server {
             root,
             port,
             host_key,
+            changes_left,
         }
     }
 
     fn path(&self, path: impl AsRef<Path>) -> PathBuf {
         self.root.path().join(path)
+    }
+
+    fn files_in(&self, directory: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.path(directory)).into_iter().flatten();
+        entries.map(|entry| entry.unwrap().path()).collect()
     }
 
     /// Opens the store at `path`. `changes` replace or add settings.
@@ -321,14 +389,69 @@ async fn a_backup_that_an_earlier_release_put_below_the_root_is_continued() {
     assert!(put(&*server.open("/srv/app", &[]), 1, "old").await);
     let temporary = |txid| server.path(format!("srv/app/ltx/9/{}.7.tmp", snapshot(txid).name()));
     fs::write(temporary(5), "in progress").unwrap();
-    let abandoned = fs::File::create(temporary(6)).unwrap();
-    abandoned
-        .set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1))
-        .unwrap();
+    let [note, foreign] =
+        ["srv/app/lock.json.7.sqlrep.tmp", "srv/app/other.7.tmp"].map(|path| server.path(path));
+    for path in [&temporary(6), &note, &foreign] {
+        let old = std::time::UNIX_EPOCH + Duration::from_secs(1);
+        fs::File::create(path).unwrap().set_modified(old).unwrap();
+    }
     let store = server.open("srv/app", &[]);
     assert!(put(&*store, 2, "new").await);
     assert_eq!(store.list(Level::SNAPSHOTS).await.unwrap().len(), 2);
     assert!(temporary(5).exists() && !temporary(6).exists());
+    assert!(foreign.exists() && !note.exists());
+}
+
+#[tokio::test]
+async fn a_late_write_of_an_abandoned_upload_misses_the_file_of_its_retry() {
+    let server = Server::start().await;
+    let store = server.open("/app", &[]);
+    let (_stalled, content) = Content::pipe();
+    let created = async {
+        loop {
+            match server.files_in("app/ltx/9").pop() {
+                Some(path) => break path,
+                None => tokio::time::sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    let temporary = tokio::select! {
+        stored = store.put(snapshot(1), 0, content) => panic!("the upload ended: {stored:?}"),
+        path = tokio::time::timeout(Duration::from_secs(60), created) => path.unwrap(),
+    };
+    // The server's process for a lost connection keeps the file open.
+    let mut abandoned = OpenOptions::new().write(true).open(temporary).unwrap();
+    assert!(put(&*store, 1, "retry").await);
+    abandoned.write_all(b"late").unwrap();
+    assert_eq!(store.read(snapshot(1), 0..99).await.unwrap(), "retry");
+    assert_eq!(server.files_in("app/ltx/9").len(), 1);
+}
+
+#[tokio::test]
+async fn an_outage_leaves_the_old_or_the_new_text_of_a_note() {
+    for rename in [Rename::Replaces, Rename::Fails, Rename::HasExtension] {
+        let server = Server::start_with(rename).await;
+        let store = server.open("/app", &[]);
+        let set = async |text: &'static str| store.set_note("note", Some(text.into())).await;
+        for changes in 0.. {
+            set("old").await.unwrap();
+            server.changes_left.store(changes, SeqCst);
+            let is_complete = set("new").await.is_ok();
+            server.changes_left.store(usize::MAX, SeqCst);
+            let text = store.note("note").await.unwrap().unwrap();
+            assert!(
+                text == "new" || (text == "old" && !is_complete),
+                "{rename:?}, {changes}: {text:?}"
+            );
+            store.set_note("note", None).await.unwrap();
+            assert_eq!(store.note("note").await.unwrap(), None);
+            if is_complete {
+                // The file is created, written and renamed.
+                assert_eq!(changes == 3, rename != Rename::Fails, "{rename:?}");
+                break;
+            }
+        }
+    }
 }
 
 #[tokio::test]
