@@ -151,6 +151,13 @@ impl Users {
         })
     }
 
+    /// Returns whether `text` is a valid users file. Internal to sqlrep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_valid_file(text: &str) -> bool {
+        UserTable::parse(text).is_ok()
+    }
+
     /// Returns the credentials that a node presents to join a cluster as user `name`. The password
     /// is the value stored in the file, even if that is a hash.
     #[must_use]

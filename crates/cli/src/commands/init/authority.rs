@@ -1,5 +1,7 @@
 //! The certificate authority of a cluster, which signs each node's certificate for HTTPS.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
@@ -55,6 +57,19 @@ fn authority_params(name: &str, env: &Env) -> Result<CertificateParams, String> 
     Ok(params)
 }
 
+/// Returns the DER of a certificate, if that has the length which it declares.
+fn decode_certificate(pem: &str) -> Option<Vec<u8>> {
+    let body = pem.trim().strip_prefix("-----BEGIN CERTIFICATE-----")?;
+    let body = body.strip_suffix("-----END CERTIFICATE-----")?;
+    let der = STANDARD
+        .decode(String::from_iter(body.split_whitespace()))
+        .ok()?;
+    let [0x30, 0x82, high, low, contents @ ..] = &der[..] else {
+        return None;
+    };
+    (contents.len() == usize::from(u16::from_be_bytes([*high, *low]))).then_some(der)
+}
+
 pub(super) fn generate_key() -> Result<String, String> {
     Ok(KeyPair::generate().map_err(failed)?.serialize_pem())
 }
@@ -89,6 +104,16 @@ impl Authority {
             key: key.serialize_pem(),
             name,
         })
+    }
+
+    /// Returns whether the certificate and the key are whole, and belong to this authority.
+    pub(super) fn is_complete(&self) -> bool {
+        let Some(der) = decode_certificate(&self.certificate) else {
+            return false;
+        };
+        let contains = |part: &[u8]| memchr::memmem::find(&der, part).is_some();
+        contains(self.name.as_bytes())
+            && KeyPair::from_pem(&self.key).is_ok_and(|key| contains(key.public_key_raw()))
     }
 
     /// Returns a certificate for `names` and for the loopback names.

@@ -1,4 +1,12 @@
 //! The cluster secret: everything that the machines of a cluster share, as one line of text.
+//!
+//! People copy it by hand, and base64 that has lost a whole line can still be valid JSON. The first
+//! key is therefore a checksum of all that follows it. A release that doesn't know the key ignores
+//! it, and writes secrets that only their [contents](unsummed) can vouch for.
+
+#[cfg(test)]
+mod tests;
+mod unsummed;
 
 use super::application::Application;
 use super::authority::Authority;
@@ -10,6 +18,7 @@ use sqlrep_access::{hash_password, read_text};
 use sqlrep_env::Env;
 use std::collections::BTreeSet;
 use std::path::Path;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Identifies the format. The secret follows as a JSON object, in URL-safe base64 without padding.
 const PREFIX: &str = "sqlrep1-";
@@ -19,6 +28,9 @@ const PREFIX: &str = "sqlrep1-";
 const APPLICATION_PREFIX: &str = "sqlrep2-";
 
 const BYTES_MAX: u64 = 4 << 20;
+
+/// The start of the JSON. It shares a line with the prefix, so it can't be lost unnoticed.
+const CHECKSUM_KEY: &str = r#"{"checksum":"#;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ClusterSecret {
@@ -54,6 +66,12 @@ pub(super) struct Backup {
 
 fn without_prefix(text: &str) -> Option<&str> {
     (text.strip_prefix(PREFIX)).or_else(|| text.strip_prefix(APPLICATION_PREFIX))
+}
+
+/// Returns the JSON object that has a checksum and then `fields`, which end with the brace.
+fn with_checksum(fields: &str) -> String {
+    let checksum = xxh3_64(fields.as_bytes());
+    format!(r#"{CHECKSUM_KEY}"{checksum:016x}",{fields}"#)
 }
 
 impl ClusterSecret {
@@ -95,7 +113,8 @@ impl ClusterSecret {
     }
 
     pub(super) fn encode(&self) -> String {
-        let json = serde_json::to_vec(self).expect("strings serialize to JSON");
+        let json = serde_json::to_string(self).expect("strings serialize to JSON");
+        let json = with_checksum(&json[1..]);
         let prefix = match self.application {
             Some(_) => APPLICATION_PREFIX,
             None => PREFIX,
@@ -129,29 +148,28 @@ impl ClusterSecret {
                  {APPLICATION_PREFIX}"
             ));
         };
-        let json = URL_SAFE_NO_PAD.decode(encoded).ok();
-        let secret = json.and_then(|json| serde_json::from_slice(&json).ok());
-        secret.ok_or_else(|| "the secret is incomplete or damaged; copy it again".to_owned())
+        Self::decode_intact(encoded)
+            .ok_or_else(|| "the secret is incomplete or damaged; copy it again".to_owned())
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn decode_intact(encoded: &str) -> Option<Self> {
+        let json = String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?;
+        let secret: Self = serde_json::from_str(&json).ok()?;
+        let is_intact = match json.starts_with(CHECKSUM_KEY) {
+            true => with_checksum(json.split_once(',')?.1) == json,
+            false => unsummed::has_keys_of_a_release(&json) && secret.has_intact_values(),
+        };
+        is_intact.then_some(secret)
+    }
 
-    #[test]
-    fn secret_survives_line_breaks_but_not_a_truncation() {
-        let secret = ClusterSecret::generate(&Env::real(), "https://a:1".to_owned()).unwrap();
-        let text = secret.encode();
-        let wrapped = format!(" {}\r\n{}\r\n", &text[..80], &text[80..]);
-        assert_eq!(ClusterSecret::decode(&wrapped).unwrap().encode(), text);
-        for (text, fragment) in [(&text[..400], "incomplete"), (&text[1..], "begins with")] {
-            assert!(
-                ClusterSecret::decode(text)
-                    .err()
-                    .unwrap()
-                    .contains(fragment)
-            );
-        }
+    fn has_intact_values(&self) -> bool {
+        // Only a refresh, which adds the users, brings in a password or a node secret of any form.
+        let has_generated_lengths = self.node_secret.len() == 64 && self.password.len() == 32;
+        (has_generated_lengths || self.users.is_some())
+            && self.authority.is_complete()
+            && unsummed::is_intact_hash(&self.password_hash)
+            && unsummed::is_intact_users_file(&self.users_file(), &self.password_hash)
+            && unsummed::is_intact_url(&self.first)
+            && self.backup_key().is_none_or(unsummed::is_intact_key_file)
     }
 }

@@ -47,6 +47,19 @@ impl Machine {
 }
 
 #[test]
+fn a_secret_that_has_lost_a_line_is_rejected_before_anything_is_written() {
+    let [first, second] = [(); 2].map(|()| Machine::new());
+    succeeds(first.init(&[]));
+    let mut text = first.read("cluster-secret");
+    text.replace_range(400..480, "\n");
+    let damaged = first.path("damaged");
+    fs::write(&damaged, text).unwrap();
+    let run = second.init(&["--join", &first.node.raft, "--secret", &damaged]);
+    fails(&run, "incomplete or damaged");
+    assert!(!fs::exists(second.path("ca.pem")).unwrap());
+}
+
+#[test]
 fn a_repeated_init_names_what_another_secret_would_change() {
     let [first, second] = [(); 2].map(|()| Machine::new());
     succeeds(first.init(&["--backup", &first.bucket()]));
