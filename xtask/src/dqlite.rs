@@ -86,7 +86,7 @@ const WIRE: Suite = Suite {
 const ADDRESSES: [&str; 3] = ["localhost:9001", "localhost:9002", "localhost:9003"];
 
 /// The expected failures: a part of the test name, and the reason.
-const EXPECTED_FAILURES: [(&str, &str); 10] = [
+const EXPECTED_FAILURES: [(&str, &str); 8] = [
     (
         "test_add_remove_round_trip_against_running_node",
         NO_FIXTURE,
@@ -103,14 +103,6 @@ const EXPECTED_FAILURES: [(&str, &str); 10] = [
         "in sqlrep, a node adds itself to the cluster with --join",
     ),
     (
-        "test_sync_close_rolls_back_uncommitted_transaction",
-        ONE_DATABASE,
-    ),
-    (
-        "test_async_close_after_commit_preserves_committed_row",
-        ONE_DATABASE,
-    ),
-    (
         "test_check_constraint_parenthesized_expressions[True-",
         FAILS_ON_DQLITE,
     ),
@@ -119,8 +111,6 @@ const EXPECTED_FAILURES: [(&str, &str); 10] = [
 
 const FAILS_ON_DQLITE: &str = "the test fails on dqlite 1.11.1 too";
 const NO_FIXTURE: &str = "the test needs an unpublished library";
-const ONE_DATABASE: &str =
-    "the test creates the same table in several databases, but a cluster has only one database";
 
 /// A script that prints the leader's address. Most tests connect to the leader, and some transfer
 /// leadership, so the leader is looked up before each suite.
@@ -154,7 +144,14 @@ fn suites(root: &Path) -> TaskResult<()> {
     let python = python?;
     run_suite(&python, directory, &WIRE, &[])?;
     for mode in ["statement", "page"] {
-        let flags = |at: usize| vec![format!("--dqlite-addr={}", ADDRESSES[at])];
+        // The tests open many names, one of which is `default`.
+        let flags = |at: usize| {
+            vec![
+                format!("--dqlite-addr={}", ADDRESSES[at]),
+                "--databases".to_owned(),
+                "--setting=default_aliases=default".to_owned(),
+            ]
+        };
         let nodes = Nodes::start_with(&program, mode, directory, &flags)?;
         println!("  --mode={mode}:");
         run_suite(&python, directory, &COMPLIANCE, &ADDRESSES)?;

@@ -1,11 +1,21 @@
 //! Maps the name in an OPEN or DUMP request to a database.
+//!
+//! Invariant: two names open the same database only if the operator has said so. While the setting
+//! `databases` is off, the first name that is opened becomes the alias of the default database.
+//! That is a cluster setting, so every node rejects other names from then on, and the name keeps
+//! its data when `databases` is turned on.
 
 use crate::Dqlite;
 use crate::failure::{Failure, code};
+use crate::names::alias_of;
 use sqlrep_core::CatalogError;
 use sqlrep_service::QueryOptions;
 use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, Handle};
 use sqlrep_sql::{Outcome, Request};
+use std::time::Duration;
+
+/// Timeout for storing the first name.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The database that a connection has opened.
 pub(crate) struct Opened {
@@ -15,22 +25,30 @@ pub(crate) struct Opened {
 
 /// How the cluster interprets a name.
 pub(crate) enum Meaning<'a> {
-    /// The cluster has one database, which every name opens.
-    OnlyDatabase,
     Default,
     Named(&'a dyn Catalog),
+    /// The cluster has one database, which has no name yet.
+    Unclaimed(&'a dyn Catalog),
+    /// The cluster has one database, which has these other names.
+    Unknown(Vec<String>),
 }
 
 impl Dqlite {
     /// Interprets a name according to the settings that this node has applied.
     pub(crate) fn meaning(&self, name: &str) -> Meaning<'_> {
-        let Some(catalog) = self.admin.catalog().filter(|it| it.is_enabled_here()) else {
-            return Meaning::OnlyDatabase;
+        let Some(catalog) = self.admin.catalog() else {
+            return Meaning::Default;
         };
-        let is_alias = catalog.default_aliases().iter().any(|alias| alias == name);
-        match is_alias || name == DEFAULT_DATABASE {
-            true => Meaning::Default,
-            false => Meaning::Named(catalog),
+        let has_named = catalog.is_enabled_here();
+        let aliases = catalog.default_aliases();
+        if aliases.contains(&alias_of(name)) || (has_named && name == DEFAULT_DATABASE) {
+            Meaning::Default
+        } else if has_named {
+            Meaning::Named(catalog)
+        } else if aliases.is_empty() {
+            Meaning::Unclaimed(catalog)
+        } else {
+            Meaning::Unknown(aliases)
         }
     }
 
@@ -47,19 +65,18 @@ impl Dqlite {
         if let Some(catalog) = self.admin.catalog() {
             catalog.is_enabled().await?;
         }
+        if let Meaning::Unclaimed(catalog) = self.meaning(name) {
+            catalog
+                .claim_default(&alias_of(name), CLAIM_TIMEOUT)
+                .await?;
+        }
         let catalog = match self.meaning(name) {
             Meaning::Named(catalog) => catalog,
             Meaning::Default => return Ok(DEFAULT_DATABASE),
-            Meaning::OnlyDatabase => {
-                if let Some(other) = self.names.add(name) {
-                    tracing::warn!(
-                        ?name,
-                        ?other,
-                        "a dqlite client opened another database name; all names refer to the \
-                         same database unless the cluster setting databases is on"
-                    );
-                }
-                return Ok(DEFAULT_DATABASE);
+            Meaning::Unknown(aliases) => return Err(reject_second_name(name, &aliases)),
+            Meaning::Unclaimed(_) => {
+                let text = "the setting default_aliases was changed concurrently; retry";
+                return Err(Failure::new(code::BUSY, text));
             }
         };
         // This node's catalog may still have a database that was deleted through another node.
@@ -74,8 +91,8 @@ impl Dqlite {
         if catalog.default_aliases().is_empty() && self.default_has_tables().await? {
             let text = format!(
                 "the database {name:?} wasn't created, because its data may be in the default \
-                 database, which every name opened before the setting databases was turned on. If \
-                 so, add the name to the setting default_aliases. Otherwise run `sqlrep settings \
+                 database, which has tables but no name in dqlite's protocol. If so, add the name \
+                 to the setting default_aliases. Otherwise run `sqlrep settings \
                  default_aliases=default`"
             );
             return Err(Failure::new(code::ERROR, text));
@@ -96,4 +113,16 @@ impl Dqlite {
         let outcomes = response.map_err(DatabaseError::from)?.reply.outcomes;
         Ok(!matches!(&outcomes[..], [Outcome::Rows(rows)] if rows.values.is_empty()))
     }
+}
+
+fn reject_second_name(name: &str, aliases: &[String]) -> Failure {
+    let aliases = aliases.join(",");
+    let text = format!(
+        "the database {name:?} wasn't opened, because this cluster has a single database, which \
+         clients open as {aliases}. To give each name a database of its own, run `sqlrep settings \
+         databases=true`. To open the same database under both names, run `sqlrep settings \
+         'default_aliases={aliases},{}'`",
+        alias_of(name)
+    );
+    Failure::new(code::ERROR, text)
 }

@@ -25,9 +25,8 @@
 //! 3. Client input never causes a panic, and memory use stays within the limits in [`Options`].
 //! 4. A disconnect cancels the client's request and rolls back its transaction.
 //!
-//! Unless the cluster setting `databases` is on, any name opens the default database. The protocol
-//! has no authentication, so TLS client certificates are the only access control, and a client
-//! reaches every database.
+//! The protocol has no authentication, so TLS client certificates are the only access control, and
+//! a client reaches every database.
 #![forbid(unsafe_code)]
 
 mod connection;
@@ -50,7 +49,6 @@ mod wire;
 pub use server::Server;
 pub use sqlrep_access::Tls;
 
-use names::Names;
 use sqlrep_connection::{Connector, Limits};
 use sqlrep_env::{Entropy, MemoryBudget};
 use sqlrep_service::catalog::Handles;
@@ -102,7 +100,6 @@ pub struct Dqlite {
     connector: Connector,
     handles: Handles,
     admin: Arc<dyn Admin>,
-    names: Names,
     /// The value set by the WEIGHT request, which cluster management tools use to choose leaders.
     weight: AtomicU64,
     /// The last known dqlite address of each member.
@@ -126,7 +123,6 @@ impl Dqlite {
             connector: Connector::new(database.clone(), admin.clone(), limits),
             handles: Handles::new(database, admin.clone()),
             admin,
-            names: Names::default(),
             weight: AtomicU64::new(0),
             addresses: members::AddressCache::default(),
             traffic: MemoryBudget::new(options.traffic_bytes_max),

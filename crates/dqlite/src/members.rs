@@ -175,9 +175,8 @@ impl Dqlite {
         let name = match self.meaning(name) {
             _ if name.len() > names::BYTES_MAX => return Err(Failure::no_database()),
             Meaning::Named(_) => name,
-            Meaning::Default => DEFAULT_DATABASE,
-            Meaning::OnlyDatabase if self.names.is_known(name) => DEFAULT_DATABASE,
-            Meaning::OnlyDatabase => return Err(Failure::no_database()),
+            Meaning::Default | Meaning::Unclaimed(_) => DEFAULT_DATABASE,
+            Meaning::Unknown(_) => return Err(Failure::no_database()),
         };
         let options = BackupOptions {
             format: BackupFormat::Sqlite,

@@ -1,43 +1,21 @@
-//! Tracks the database names that clients have opened since this node started. A DUMP of any other
-//! name is probably a typo, and is rejected as it is in dqlite.
-
-use std::collections::BTreeSet;
-use std::sync::Mutex;
+//! Database names, and how they are written in the setting `default_aliases`.
 
 /// Maximum length of a database name.
 pub(crate) const BYTES_MAX: usize = 512;
 
-/// Maximum number of names that are tracked. At the limit, every name counts as known.
-const NAMES_MAX: usize = 1024;
-
-#[derive(Debug, Default)]
-pub(crate) struct Names(Mutex<BTreeSet<String>>);
-
-impl Names {
-    /// Records that a client opened `name`. If the name is new but not the first, returns one of
-    /// the earlier names.
-    pub(crate) fn add(&self, name: &str) -> Option<String> {
-        let mut names = self
-            .0
-            .lock()
-            .expect("no code panics while holding this lock");
-        if names.len() >= NAMES_MAX || names.contains(name) {
-            return None;
-        }
-        let other = names.first().cloned();
-        names.insert(name.to_owned());
-        other
+/// Returns the entry that stands for `name` in the list of aliases. A name that the list can't hold
+/// is quoted, and no two names have the same entry.
+pub(crate) fn alias_of(name: &str) -> String {
+    let is_special = |character: char| character == ',' || character.is_control();
+    if !name.is_empty()
+        && name.trim() == name
+        && !name.starts_with('"')
+        && !name.contains(is_special)
+    {
+        return name.to_owned();
     }
-
-    /// Returns whether a client has opened `name`. Until the first name is opened, every name
-    /// counts as known.
-    pub(crate) fn is_known(&self, name: &str) -> bool {
-        let names = self
-            .0
-            .lock()
-            .expect("no code panics while holding this lock");
-        names.is_empty() || names.len() >= NAMES_MAX || names.contains(name)
-    }
+    let escaped = name.escape_default().to_string();
+    format!("\"{}\"", escaped.replace(',', "\\x2c"))
 }
 
 #[cfg(test)]
@@ -45,21 +23,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_new_name_is_reported_once() {
-        let names = Names::default();
-        let reported = ["app", "app", "logs", "logs"].map(|name| names.add(name));
-        assert_eq!(reported, [None, None, Some("app".to_owned()), None]);
-    }
-
-    #[test]
-    fn a_name_is_known_once_it_was_opened() {
-        let names = Names::default();
-        assert!(names.is_known("app"));
-        assert_eq!(names.add("app"), None);
-        assert!(names.is_known("app") && !names.is_known("ap"));
-        for number in 0..NAMES_MAX {
-            names.add(&number.to_string());
+    fn only_a_name_that_the_list_cannot_hold_is_quoted() {
+        for (name, alias) in [
+            ("/var/my é.db", "/var/my é.db"),
+            ("", r#""""#),
+            (r#""""#, r#""\"\"""#),
+            (" a", r#"" a""#),
+            ("a,b\n", r#""a\x2cb\n""#),
+        ] {
+            assert_eq!(alias_of(name), alias);
         }
-        assert!(names.is_known("ap"));
     }
 }

@@ -6,11 +6,12 @@ mod handle;
 
 pub use handle::{DatabaseAdmin, Handle, Handles};
 
-use crate::{Database, FileError};
+use crate::{AdminError, Database, FileError};
 use async_trait::async_trait;
 use sqlrep_core::{CatalogError, DatabaseId, DatabaseRow, ReadError, Retry};
 use std::io::Read;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The name of the database that every cluster has.
 pub const DEFAULT_DATABASE: &str = DatabaseId::DEFAULT_NAME;
@@ -207,6 +208,10 @@ pub trait Catalog: Send + Sync {
 
     /// Returns the names under which dqlite's clients reach the default database.
     fn default_aliases(&self) -> Vec<String>;
+
+    /// Makes `alias` the first of the [`default_aliases`](Self::default_aliases), unless there is
+    /// one already or `databases` is on. This node has applied the outcome when the call returns.
+    async fn claim_default(&self, alias: &str, wait_max: Duration) -> Result<(), AdminError>;
 
     /// Returns the live databases by name, beginning with the default one, and then the deleted
     /// ones in the order of their deletion.

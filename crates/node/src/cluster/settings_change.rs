@@ -10,7 +10,9 @@ use super::admin_error;
 use crate::NodeError;
 use crate::directory::{Identity, IdentityWriter};
 use crate::peer::Peers;
-use crate::settings::{SWITCHES, SharedSettings, StoredSettings, Values, switch_rules};
+use crate::settings::{
+    DEFAULT_ALIASES, SWITCHES, SharedSettings, StoredSettings, Values, switch_rules,
+};
 use sqlrep_service::AdminError;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -97,6 +99,38 @@ impl SettingsChanges {
             tracing::debug!(%error, "this node has not applied the new cluster settings yet");
         }
         Ok(changed.describe())
+    }
+
+    /// Implements [`Catalog::claim_default`](sqlrep_service::catalog::Catalog::claim_default).
+    ///
+    /// This doesn't count as a reconfiguration, with which a client that only reads a restored
+    /// cluster would make it take over the backup.
+    pub(crate) async fn claim_default(
+        &self,
+        alias: &str,
+        wait_max: Duration,
+    ) -> Result<(), AdminError> {
+        let member = &self.peers.member;
+        let rejected = |error: NodeError| AdminError::Refused(error.to_string());
+        let values = Values::from([(DEFAULT_ALIASES.to_owned(), alias.to_owned())]);
+        loop {
+            let from = member.status().settings;
+            let current = StoredSettings::decode(&from).map_err(rejected)?;
+            if current.databases || current.aliases().next().is_some() {
+                return Ok(());
+            }
+            self.peers
+                .check_members_support("settings")
+                .map_err(AdminError::Refused)?;
+            let to = current.with(&values).map_err(rejected)?.encode().into();
+            let claimed = member.change_settings(from.clone(), to, wait_max).await;
+            let caught_up = member.catch_up(wait_max).await;
+            caught_up.map_err(|_| AdminError::NoLeader)?;
+            // Otherwise this change or a concurrent one has taken effect.
+            if member.status().settings == from {
+                return claimed.map_err(admin_error);
+            }
+        }
     }
 
     /// Fails if `settings` would hide a database from dqlite's clients.

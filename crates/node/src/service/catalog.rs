@@ -8,6 +8,7 @@ use sqlrep_async_impl::async_impl;
 use sqlrep_core::{
     Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Databases,
 };
+use sqlrep_service::AdminError;
 use sqlrep_service::catalog::{
     Allowance, Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, Imported, NamedDatabase,
     NewDatabase, check_name, is_reservation, reservation,
@@ -15,6 +16,7 @@ use sqlrep_service::catalog::{
 use sqlrep_service::monitor::{Problem, ProblemKind};
 use std::io::Read;
 use std::sync::Arc;
+use std::time::Duration;
 
 fn check_limit(bytes_max: Option<u64>) -> Result<(), DatabaseError> {
     match bytes_max.map(Allowance::decode) {
@@ -120,6 +122,10 @@ impl Catalog for NodeService {
     fn default_aliases(&self) -> Vec<String> {
         let settings = self.database.storage.settings.get();
         settings.aliases().map(str::to_owned).collect()
+    }
+
+    async fn claim_default(&self, alias: &str, wait_max: Duration) -> Result<(), AdminError> {
+        self.settings.claim_default(alias, wait_max).await
     }
 
     async fn list(&self) -> Result<Vec<DatabaseInfo>, DatabaseError> {

@@ -102,8 +102,7 @@ pub(crate) struct StoredSettings {
     /// Whether the cluster may have named databases. It can't be turned off.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) databases: bool,
-    /// The names under which dqlite's clients reach the default database, separated by commas. They
-    /// matter only while `databases` is on.
+    /// The names under which dqlite's clients reach the default database, separated by commas.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) default_aliases: String,
     /// The retention of the continuous backup. Nothing expires until the members have chosen it.

@@ -151,6 +151,48 @@ fn a_busy_database_does_not_delay_the_queued_writes_of_another() {
 }
 
 #[test]
+fn a_single_database_has_one_dqlite_name_on_every_node_and_after_a_restart() {
+    let (mut cluster, addresses) = start_cluster();
+    write(
+        &cluster.nodes[0],
+        "default",
+        "CREATE TABLE t AS SELECT 7 AS x",
+    );
+    let names = ["app.db", "default", "a,b", ""];
+    let opens = |address: &str, name: &str| match Dqlite::open_named(address, name) {
+        Ok(mut client) => client.number(SUM) == 7,
+        Err(error) => {
+            assert!(error.contains("databases=true"), "{name}: {error}");
+            false
+        }
+    };
+    let address = leader(&addresses).1;
+    let first = std::thread::scope(|scope| {
+        let (opens, address) = (&opens, &address);
+        let clients = names.map(|name| scope.spawn(move || opens(address, name)));
+        clients.map(|client| client.join().unwrap())
+    });
+    assert_eq!(first.iter().filter(|is_open| **is_open).count(), 1);
+
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    for (node, address) in cluster.nodes.iter_mut().zip(&addresses) {
+        node.spawn(&[format!("--dqlite-addr={address}")]);
+    }
+    cluster.wait_until_ready();
+    let address = leader(&addresses).1;
+    assert_eq!(names.map(|name| opens(&address, name)), first);
+
+    let aliases = r#"default_aliases=app.db,"a\x2cb","""#;
+    succeed(&cluster.nodes[0], &["settings", aliases]);
+    assert_eq!(
+        names.map(|name| opens(&address, name)),
+        [true, false, true, true]
+    );
+}
+
+#[test]
 fn dqlite_names_become_databases_without_hiding_existing_data() {
     let (cluster, addresses) = start_cluster();
     let (node, address) = (&cluster.nodes[0], leader(&addresses).1);
@@ -158,8 +200,9 @@ fn dqlite_names_become_databases_without_hiding_existing_data() {
     open("app.db")
         .unwrap()
         .execute_ok("CREATE TABLE t (x); INSERT INTO t VALUES (7)");
-    assert_eq!(open("any").unwrap().number(SUM), 7);
     succeed(node, &["settings", "databases=true"]);
+    assert_eq!(open("app.db").unwrap().number(SUM), 7);
+    succeed(node, &["settings", "default_aliases="]);
     assert!(open("app.db").err().unwrap().contains("default_aliases"));
     succeed(node, &["settings", "default_aliases=app.db, old.db"]);
     let [mut app, mut new, mut pooled] = ["old.db", "new.db", "new.db"].map(|it| open(it).unwrap());
