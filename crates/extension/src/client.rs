@@ -28,7 +28,8 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(5);
 /// has been stale since a restart is always replaced.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+/// The name of the running program.
+pub(crate) static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     let path = std::env::current_exe().unwrap_or_default();
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().into_owned()

@@ -1,6 +1,6 @@
 //! Turns a program's deletion or renaming of a placeholder into that of its database, and rejects
 //! the operations on a placeholder that would seem to save or restore its data. It also
-//! keeps the program from destroying the marker of a mount.
+//! keeps the program from copying or destroying the marker of a mount.
 
 use std::fs;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -13,10 +13,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use sqlrep_pages_wire::directory::{MARKER, Request, placeholder};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
-use crate::client::Client;
+use crate::client::{Client, PROGRAM};
 use crate::error::{Error, Result};
 use crate::ffi::descriptors;
 use crate::{directory, markers, warnings};
+
+const NOT_COPIED: &str = "a mounted database can't be read or linked as an ordinary file; copy it \
+                          with `sqlrep backup` (with --database for a named database), VACUUM INTO \
+                          or SQLite's backup API, or run the program with `sqlrep mount`";
+
+/// Programs that take a failed read for the end of the file, and report success. They open a file
+/// only to read it.
+const IGNORE_READ_ERRORS: [&str; 3] = ["curl", "openssl", "zip"];
 
 /// The hash of the path that the program has just failed to overwrite. `cp -f` and Node's
 /// `copyFile` delete it next.
@@ -109,11 +117,35 @@ pub(crate) fn disable_if_database(path: &Path, descriptor: RawFd) -> Result<()> 
     }
 }
 
-/// Keeps a program from writing through its new descriptor for `path` if that is a marker.
-pub(crate) fn make_marker_read_only(path: &Path, descriptor: RawFd) -> Result<()> {
+/// Keeps a program from reading and writing through its new descriptor for `path` if that is a
+/// marker, and returns whether it is. A copy would have no data.
+pub(crate) fn disable_if_marker(path: &Path, descriptor: RawFd) -> Result<bool> {
+    if !is_marker(path) {
+        return Ok(false);
+    }
+    descriptors::disable_new(descriptor).or_else(|_| rejected(NOT_COPIED))?;
+    Ok(true)
+}
+
+/// Like [`disable_if_marker`], for a program that probably wants to read. The error of its read
+/// names no remedy, so this prints one. It fails for a database in a mounted directory, and if
+/// that error wouldn't stop the program.
+pub(crate) fn prevent_copy(path: &Path, descriptor: RawFd) -> Result<()> {
+    if IGNORE_READ_ERRORS.contains(&PROGRAM.as_str()) {
+        return require_copyable(path);
+    }
+    require_ordinary(path)?;
+    if disable_if_marker(path, descriptor)? {
+        warnings::print_once(&format!("{}: {NOT_COPIED}", path.display()));
+    }
+    Ok(())
+}
+
+/// Fails if `path` is a database, because a copy or a hard link would seem to keep its data.
+pub(crate) fn require_copyable(path: &Path) -> Result<()> {
     match is_marker(path) {
-        true => descriptors::make_read_only(descriptor).or_else(|_| protect_marker(path)),
-        false => Ok(()),
+        true => rejected(NOT_COPIED),
+        false => require_ordinary(path),
     }
 }
 

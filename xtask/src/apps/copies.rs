@@ -1,4 +1,4 @@
-//! Programs copy a mount's marker as if it were the database, and each must get a warning.
+//! Programs copy a mount's marker as if it were the database, and each must fail.
 
 use super::{DATABASE, Setup};
 use crate::task::TaskResult;
@@ -7,9 +7,9 @@ use std::process::Command;
 
 /// Shell commands that copy the file `$DB`.
 const COPIES: [&str; 9] = [
-    r#"php -r 'copy(getenv("DB"), "copy");'"#,
+    r#"php -r 'exit(copy(getenv("DB"), "copy") ? 0 : 1);'"#,
     r#"php -r '$z = new ZipArchive; $z->open("z", ZipArchive::CREATE);
-        $z->addFile(getenv("DB")); $z->close();'"#,
+        $z->addFile(getenv("DB")); exit($z->close() ? 0 : 1);'"#,
     r#"ruby -rfileutils -e 'FileUtils.cp(ENV["DB"], "copy")'"#,
     r#"node -e 'fs.copyFileSync(process.env.DB, "copy")'"#,
     r#"node -e 'fs.promises.copyFile(process.env.DB, "copy")'"#,
@@ -30,10 +30,11 @@ pub(super) fn test(setup: &Setup, directory: &Path) -> TaskResult<()> {
         let output = setup.with_library(shell.current_dir(directory)).output();
         let output = output.map_err(|error| format!("{script}: {error}"))?;
         let has_warned = String::from_utf8_lossy(&output.stderr).contains("`sqlrep backup`");
-        if !output.status.success() || has_warned == (script == QUERY) {
+        let is_copy = script != QUERY;
+        if output.status.success() == is_copy || has_warned != is_copy {
             return Err(format!("{script}: unexpected result {output:?}"));
         }
     }
-    println!("  warnings about copies of the marker: ok");
+    println!("  copies of the marker fail: ok");
     Ok(())
 }

@@ -1,8 +1,10 @@
-//! Warns when a program opens a marker as an ordinary file, as it does to copy its database.
+//! Makes a program's copy of its mount fail, because a marker has none of the data.
 //!
 //! The preloaded library wraps the C library's open functions, because every way of copying starts
-//! with one of them. The call still succeeds, since some programs only inspect the file. For a
-//! placeholder in a mounted directory it fails, because the program could go on to delete that.
+//! with one of them. The call still succeeds, since many programs only create, inspect or
+//! [lock](super::locks) the file, but the kernel rejects every read of the descriptor. For a
+//! placeholder in a mounted directory the open fails, because the program could go on to delete
+//! that.
 //!
 //! A wrapper can run in a signal handler, after `fork()` or inside an allocator, so it neither
 //! allocates nor locks, except as in [`unlinks`](super::unlinks). Cancellation of a thread unwinds
@@ -13,8 +15,7 @@
 use std::ffi::{CStr, c_int, c_uint};
 use std::fs::File;
 use std::io::{self, IoSlice, Write};
-use std::mem::ManuallyDrop;
-use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::ptr;
 use std::sync::atomic::AtomicBool;
@@ -22,7 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
-use super::descriptors::{O_ACCMODE, O_WRONLY};
+use super::descriptors::{O_ACCMODE, O_WRONLY, borrow};
 use super::types::{Pointer, Text};
 use super::unlinks::{AT_FDCWD, EPERM, Place, forbids_open};
 use super::{IS_IN_EXTENSION, catching, os, preload};
@@ -46,10 +47,6 @@ const O_NOFOLLOW: c_int = match cfg!(any(
 /// The flags with which SQLite opens a database by default. A copy has no use for them.
 const SQLITE_FLAGS: c_int = O_RDWR | O_CREAT | O_NOFOLLOW;
 
-const WARNING: &str = ": the program opened this marker as an ordinary file, but a copy of a \
-                       marker contains no data; use `sqlrep backup` (with --database for a named \
-                       database) or SQLite's backup API to copy the database\n";
-
 const BYPASS_WARNING: &str = ": the program's SQLite opened this marker without libsqlrep; use \
                               `sqlrep mount`, or load the library in $SQLREP_LIBRARY as an \
                               extension\n";
@@ -72,7 +69,7 @@ unsafe extern "C" {
 /// glibc cancels a thread with the unwinder of `libgcc_s`, and a portable library contains another
 /// unwinder. A frame with any cleanup code would pass the state of one to the other, and crash.
 #[inline(never)]
-fn without_cancellation<T>(action: impl FnOnce() -> T) -> T {
+pub(super) fn without_cancellation<T>(action: impl FnOnce() -> T) -> T {
     const PTHREAD_CANCEL_DISABLE: c_int = 1;
     let mut previous = 0;
     pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &mut previous);
@@ -107,46 +104,65 @@ fn redirect_to_copy(file: &File) -> io::Result<()> {
     }
 }
 
-fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
-    // SAFETY: The descriptor isn't negative, and the file never closes it.
-    ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })
+fn warn_of_bypass(path: Place<'_>) {
+    if IS_ENABLED.load(Relaxed) && !IS_IN_EXTENSION.get() {
+        let parts = [
+            b"libsqlrep: warning: ",
+            path.bytes(),
+            BYPASS_WARNING.as_bytes(),
+        ];
+        // There is nowhere to report a failure to write a log message.
+        drop(borrow(STANDARD_ERROR).write_vectored(&parts.map(IoSlice::new)));
+    }
 }
 
-/// Warns if the descriptor is a marker. Returns whether the call must fail instead.
-///
-/// # Safety
-///
-/// `path` must be a C string if the descriptor isn't negative.
-unsafe fn check(
-    (descriptor, warning): (c_int, &str),
-    path: Text,
-    is_forbidden: impl FnOnce() -> bool,
-) -> bool {
-    let (is_enabled, is_shell) = (IS_ENABLED.load(Relaxed), IS_SHELL.load(Relaxed));
-    if descriptor < 0 {
+/// Disables a new descriptor of a marker or a placeholder. Returns whether the call must fail
+/// instead.
+fn restrict(descriptor: c_int, place: Place<'_>, flags: c_int) -> bool {
+    let is_new = flags & O_TRUNC != 0 || flags & (O_CREAT | O_EXCL) == O_CREAT | O_EXCL;
+    let is_own = flags & (O_ACCMODE | O_APPEND | O_CREAT) == os::OWN_OPEN_FLAGS;
+    if descriptor < 0 || is_new || is_own {
         return false;
     }
-    // SAFETY: The pointer is valid in this thread.
-    let errno = unsafe { __errno_location().read() };
     let file = borrow(descriptor);
-    let may_be_marker = has_marker_size(&file);
+    if !has_marker_size(&file) {
+        return false;
+    }
+    let access = flags & O_ACCMODE;
+    let is_shell = IS_SHELL.load(Relaxed);
+    if flags & (SQLITE_FLAGS | O_APPEND) == SQLITE_FLAGS {
+        // A SQLite that bypasses the library rejects the file itself, with a known message.
+        if !is_shell && is_marker(&file) {
+            warn_of_bypass(place);
+        }
+        return false;
+    }
+    if flags & O_CREAT != 0 || access == O_WRONLY {
+        // Many programs only ensure in this way that their database exists, even in the mode `a+`.
+        return forbids_open(place, |path| {
+            match removal::disable_if_marker(path, descriptor)? || access == 0 {
+                true => Ok(()),
+                false => removal::disable_if_database(path, descriptor),
+            }
+        });
+    }
     // The shell copies a file only in SQL functions such as `readfile()`, and may allocate there.
-    if may_be_marker && is_shell && preload::is_outside_system_sqlite() {
+    if is_shell && access == 0 && preload::is_outside_system_sqlite() {
         // After a failure, the shell reads the marker itself, and the node logs a warning.
         drop(redirect_to_copy(&file));
-    } else if may_be_marker && is_marker(&file) && !IS_IN_EXTENSION.get() {
-        if is_forbidden() {
-            return true;
-        }
-        // SAFETY: Guaranteed by the caller.
-        let path = unsafe { CStr::from_ptr(path) }.to_bytes();
-        let parts = [b"libsqlrep: warning: ", path, warning.as_bytes()].map(IoSlice::new);
-        // There is nowhere to report a failure to write a log message.
-        drop(is_enabled.then(|| borrow(STANDARD_ERROR).write_vectored(&parts)));
+        return false;
     }
+    is_marker(&file) && forbids_open(place, |path| removal::prevent_copy(path, descriptor))
+}
+
+/// Like [`restrict`], but preserves `errno`.
+fn must_fail(descriptor: c_int, place: Place<'_>, flags: c_int) -> bool {
+    // SAFETY: The pointer is valid in this thread.
+    let errno = unsafe { __errno_location().read() };
+    let fails = restrict(descriptor, place, flags);
     // SAFETY: As above.
     unsafe { __errno_location().write(errno) };
-    false
+    fails
 }
 
 /// The result of an open function.
@@ -209,19 +225,6 @@ unsafe fn flags_of(mode: Text) -> c_int {
     }
 }
 
-/// Returns the descriptor to check, and the warning if it is a marker. Many programs ensure with
-/// `O_CREAT` that their database exists, even in the mode `a+`, so only the node can tell whether
-/// such a descriptor is read.
-fn unless_exempt(descriptor: c_int, flags: c_int) -> (c_int, &'static str) {
-    if flags & SQLITE_FLAGS == SQLITE_FLAGS && !IS_SHELL.load(Relaxed) {
-        return (descriptor, BYPASS_WARNING);
-    }
-    match flags & O_CREAT != 0 || flags & (O_ACCMODE | O_APPEND) == os::OWN_OPEN_FLAGS {
-        true => (-1, WARNING),
-        false => (descriptor, WARNING),
-    }
-}
-
 /// Checks an open that can itself do harm in a mounted directory. Returns whether it must fail.
 fn is_forbidden_in_advance<'a>(place: impl Fn() -> Place<'a>, flags: c_int) -> bool {
     if flags & O_TRUNC != 0 {
@@ -234,32 +237,15 @@ fn is_forbidden_in_advance<'a>(place: impl Fn() -> Place<'a>, flags: c_int) -> b
         })
 }
 
-/// Disables a writable descriptor of a marker or placeholder that [`check`] lets pass. Returns
-/// whether the call must fail instead. A SQLite that bypasses the library rejects the file itself.
-fn cannot_be_disabled<'a>(descriptor: c_int, place: impl Fn() -> Place<'a>, flags: c_int) -> bool {
-    descriptor >= 0
-        && flags & (O_EXCL | O_TRUNC) == 0
-        && flags & O_ACCMODE != 0
-        && flags & (SQLITE_FLAGS | O_APPEND) != SQLITE_FLAGS
-        && has_marker_size(&borrow(descriptor))
-        && forbids_open(place(), |path| {
-            removal::make_marker_read_only(path, descriptor)?;
-            match flags & O_ACCMODE == O_WRONLY || flags & O_CREAT != 0 {
-                true => removal::disable_if_database(path, descriptor),
-                false => Ok(()),
-            }
-        })
-}
-
-/// Defines wrappers, each with the type of the real function, the directory, path and flags of the
-/// call, and a way to choose the warning.
+/// Defines wrappers, each with the type of the real function, and the directory, path and flags of
+/// the call.
 macro_rules! wrappers {
     ($($(#[$attribute:meta])* $name:ident),+: $signature:tt) => {
         $($(#[$attribute])* wrappers!(@one $name $signature);)+
     };
     (@one $name:ident {
         ($($argument:ident: $type:ty),*) -> $result:ty, $real:ty,
-        ($at:expr, $path:ident, $flags:expr), $warning:expr
+        ($at:expr, $path:ident, $flags:expr)
     }) => {
         #[cfg_attr(shared_library, unsafe(no_mangle))]
         unsafe extern "C-unwind" fn $name($($argument: $type),*) -> $result {
@@ -272,14 +258,7 @@ macro_rules! wrappers {
             }
             // SAFETY: The arguments are the application's own.
             let result = unsafe { real($($argument),*) };
-            let descriptor = result.descriptor();
-            let is_forbidden =
-                || flags & O_CREAT == 0 && forbids_open(place(), removal::require_ordinary);
-            let must_fail = || cannot_be_disabled(descriptor, place, flags)
-                || flags & O_ACCMODE != O_WRONLY
-                    // SAFETY: The real function has accepted the path if there is a descriptor.
-                    && unsafe { check(($warning)(descriptor), $path, is_forbidden) };
-            if !without_cancellation(must_fail) {
+            if !without_cancellation(|| must_fail(result.descriptor(), place(), flags)) {
                 return result;
             }
             // SAFETY: The program has yet to receive the file.
@@ -295,31 +274,37 @@ macro_rules! wrappers {
 wrappers!(open, #[cfg(target_env = "gnu")] open64: {
     (path: Text, flags: c_int, mode: c_uint) -> c_int,
     unsafe extern "C-unwind" fn(Text, c_int, ...) -> c_int,
-    (AT_FDCWD, path, flags), |result| unless_exempt(result, flags)
+    (AT_FDCWD, path, flags)
 });
 wrappers!(openat, #[cfg(target_env = "gnu")] openat64: {
     (directory: c_int, path: Text, flags: c_int, mode: c_uint) -> c_int,
     unsafe extern "C-unwind" fn(c_int, Text, c_int, ...) -> c_int,
-    (directory, path, flags), |result| unless_exempt(result, flags)
+    (directory, path, flags)
 });
 wrappers!(fopen, #[cfg(target_env = "gnu")] fopen64: {
     (path: Text, mode: Text) -> Pointer,
     unsafe extern "C-unwind" fn(Text, Text) -> Pointer,
     // SAFETY: The mode is the application's C string.
-    (AT_FDCWD, path, unsafe { flags_of(mode) }), |result| (result, WARNING)
+    (AT_FDCWD, path, unsafe { flags_of(mode) })
+});
+wrappers!(freopen, #[cfg(target_env = "gnu")] freopen64: {
+    (path: Text, mode: Text, stream: Pointer) -> Pointer,
+    unsafe extern "C-unwind" fn(Text, Text, Pointer) -> Pointer,
+    // SAFETY: The mode is the application's C string.
+    (AT_FDCWD, path, unsafe { flags_of(mode) })
 });
 // Programs that are compiled with `_FORTIFY_SOURCE`, such as tar, call these variants.
 #[cfg(target_env = "gnu")]
 wrappers!(__open_2, __open64_2: {
     (path: Text, flags: c_int) -> c_int,
     unsafe extern "C-unwind" fn(Text, c_int) -> c_int,
-    (AT_FDCWD, path, flags), |result| (result, WARNING)
+    (AT_FDCWD, path, flags)
 });
 #[cfg(target_env = "gnu")]
 wrappers!(__openat_2, __openat64_2: {
     (directory: c_int, path: Text, flags: c_int) -> c_int,
     unsafe extern "C-unwind" fn(c_int, Text, c_int) -> c_int,
-    (directory, path, flags), |result| (result, WARNING)
+    (directory, path, flags)
 });
 
 extern "C" fn enable() {

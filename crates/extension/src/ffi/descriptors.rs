@@ -35,8 +35,8 @@ fn checked(result: c_int) -> io::Result<c_int> {
 }
 
 fn query(descriptor: RawFd, command: c_int) -> io::Result<c_int> {
-    // SAFETY: The callers' commands have no argument.
-    checked(unsafe { fcntl(descriptor, command) })
+    // SAFETY: The callers' commands ignore the argument, which the library's wrapper declares.
+    checked(unsafe { fcntl(descriptor, command, 0_usize) })
 }
 
 /// Returns whether the file's permissions forbid writing. An open would tell that too, but closing
@@ -61,22 +61,25 @@ pub(crate) fn disable(descriptor: RawFd, is_same: impl FnOnce() -> bool) -> io::
     reopen(descriptor, mode, is_same)
 }
 
-/// Replaces a descriptor with one that can only read the same file.
-#[cfg(any(shared_library, test))]
-pub(crate) fn make_read_only(descriptor: RawFd) -> io::Result<()> {
-    reopen(descriptor, OWN_OPEN_FLAGS, || true)
+/// Returns the flag `O_CLOEXEC` of a descriptor.
+fn exec_flag(descriptor: RawFd) -> io::Result<c_int> {
+    match query(descriptor, F_GETFD)? & FD_CLOEXEC {
+        0 => Ok(0),
+        _ => Ok(O_CLOEXEC),
+    }
+}
+
+fn open_again(descriptor: RawFd, flags: c_int) -> io::Result<OwnedFd> {
+    let path = CString::new(format!("/proc/self/fd/{descriptor}"))?;
+    // SAFETY: The path is a C string.
+    let new = checked(unsafe { open(path.as_ptr(), flags | O_NONBLOCK, 0) })?;
+    // SAFETY: The descriptor is new.
+    Ok(unsafe { OwnedFd::from_raw_fd(new) })
 }
 
 fn reopen(descriptor: RawFd, mode: c_int, is_same: impl FnOnce() -> bool) -> io::Result<()> {
-    let flags = match query(descriptor, F_GETFD)? & FD_CLOEXEC {
-        0 => 0,
-        _ => O_CLOEXEC,
-    };
-    let path = CString::new(format!("/proc/self/fd/{descriptor}"))?;
-    // SAFETY: The path is a C string.
-    let disabled = checked(unsafe { open(path.as_ptr(), mode | O_NONBLOCK | O_CLOEXEC, 0) })?;
-    // SAFETY: The descriptor is new.
-    let disabled = unsafe { OwnedFd::from_raw_fd(disabled) };
+    let flags = exec_flag(descriptor)?;
+    let disabled = open_again(descriptor, mode | O_CLOEXEC)?;
     if is_same() {
         // SAFETY: The program's descriptor stays open, and refers to the same file.
         checked(unsafe { dup3(disabled.as_raw_fd(), descriptor, flags) })?;
@@ -85,6 +88,86 @@ fn reopen(descriptor: RawFd, mode: c_int, is_same: impl FnOnce() -> bool) -> io:
 }
 
 #[cfg(any(shared_library, test))]
-pub(super) fn forbids_writes(descriptor: RawFd) -> bool {
-    query(descriptor, F_GETFL).is_ok_and(|flags| matches!(flags & O_ACCMODE, 0 | O_ACCMODE))
+pub(crate) use preloaded::*;
+
+/// The part that only the wrappers of the C library need.
+#[cfg(any(shared_library, test))]
+mod preloaded {
+    use std::ffi::c_int;
+    use std::fs::File;
+    use std::io;
+    use std::mem::ManuallyDrop;
+    use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+    use std::os::unix::fs::MetadataExt;
+
+    use super::{F_GETFL, O_ACCMODE, O_NONBLOCK, O_WRONLY, OWN_OPEN_FLAGS};
+    use super::{exec_flag, open_again, query, reopen};
+
+    const O_PATH: c_int = 0o10_000_000;
+
+    /// Returns a file that doesn't close its descriptor, which must not be negative.
+    pub(crate) fn borrow(descriptor: RawFd) -> ManuallyDrop<File> {
+        // SAFETY: The file never closes the descriptor.
+        ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })
+    }
+
+    /// Replaces a new descriptor with one for the same file that allows none of its reads and
+    /// writes. It has the opposite mode if there is one, with which `flock` needs no help.
+    pub(crate) fn disable_new(descriptor: RawFd) -> io::Result<()> {
+        let mode = match query(descriptor, F_GETFL)? & O_ACCMODE {
+            O_WRONLY => return make_read_only(descriptor),
+            0 => O_WRONLY,
+            _ => O_ACCMODE,
+        };
+        // Both modes need the permission to write.
+        reopen(descriptor, mode, || true).or_else(|_| reopen(descriptor, O_PATH, || true))?;
+        crate::ffi::locks::register(descriptor);
+        Ok(())
+    }
+
+    /// Replaces a descriptor with one that can only read the same file.
+    pub(crate) fn make_read_only(descriptor: RawFd) -> io::Result<()> {
+        reopen(descriptor, OWN_OPEN_FLAGS, || true)
+    }
+
+    fn has_flags(descriptor: RawFd, test: impl FnOnce(c_int) -> bool) -> bool {
+        query(descriptor, F_GETFL).is_ok_and(test)
+    }
+
+    pub(crate) fn forbids_writes(descriptor: RawFd) -> bool {
+        has_flags(descriptor, |flags| {
+            matches!(flags & O_ACCMODE, 0 | O_ACCMODE)
+        })
+    }
+
+    pub(crate) fn has_no_access(descriptor: RawFd) -> bool {
+        has_flags(descriptor, |flags| flags & O_ACCMODE == O_ACCMODE)
+    }
+
+    pub(crate) fn is_write_only(descriptor: RawFd) -> bool {
+        has_flags(descriptor, |flags| flags & O_ACCMODE == O_WRONLY)
+    }
+
+    /// Returns whether the descriptor has the flags with which [`disable_new`] prevents reads.
+    pub(crate) fn is_unreadable(descriptor: RawFd) -> bool {
+        has_flags(descriptor, |flags| {
+            flags & O_PATH != 0
+                || flags & O_NONBLOCK != 0 && matches!(flags & O_ACCMODE, O_WRONLY | O_ACCMODE)
+        })
+    }
+
+    /// Opens the descriptor's file for reading. `exec` closes both descriptors or neither.
+    pub(crate) fn open_companion(descriptor: RawFd) -> io::Result<OwnedFd> {
+        open_again(descriptor, OWN_OPEN_FLAGS | exec_flag(descriptor)?)
+    }
+
+    pub(crate) fn is_companion(companion: RawFd, descriptor: RawFd) -> bool {
+        let file = |descriptor| {
+            let found = borrow(descriptor).metadata().ok()?;
+            Some((found.dev(), found.ino()))
+        };
+        has_flags(companion, |flags| {
+            flags & (O_ACCMODE | OWN_OPEN_FLAGS) == OWN_OPEN_FLAGS
+        }) && file(companion).is_some_and(|it| Some(it) == file(descriptor))
+    }
 }

@@ -26,6 +26,9 @@ pub(crate) mod linked;
 #[cfg(any(shared_library, test))]
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
 mod loadable;
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+#[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
+pub(crate) mod locks;
 pub(crate) mod os;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]

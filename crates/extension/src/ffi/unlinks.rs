@@ -42,6 +42,10 @@ impl Place<'_> {
         Self(directory, path.map_or(&[], CStr::to_bytes))
     }
 
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.1
+    }
+
     fn split(&self) -> (&[u8], &[u8]) {
         let slash = self.1.iter().rposition(|byte| *byte == b'/');
         self.1.split_at(slash.map_or(0, |at| at + 1))
@@ -129,9 +133,8 @@ pub(super) fn forbids_open(place: Place<'_>, check: impl FnOnce(&Path) -> Result
     intercept(place, || place.is_symbolic_link(), check).is_some()
 }
 
-/// A hard link would seem to keep the data of a database that is then deleted or replaced.
 fn on_link(from: Place<'_>) -> Option<c_int> {
-    let check = || removal::require_ordinary(&from.resolve()).map(|()| false);
+    let check = || removal::require_copyable(&from.resolve()).map(|()| false);
     intercept(from, || false, check)
 }
 

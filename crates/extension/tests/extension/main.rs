@@ -10,6 +10,7 @@ mod application;
 mod attached;
 mod chains;
 mod checkpoints;
+mod copies;
 mod faults;
 mod loading;
 mod migrations;

@@ -23,29 +23,6 @@ fn warnings(program: &str, script: &str) -> Vec<String> {
 }
 
 #[test]
-fn copy_of_a_marker_names_the_backup_command() {
-    for (program, script) in [
-        (
-            "python3",
-            "import shutil; shutil.copyfile('app.db', 'copy')",
-        ),
-        (
-            "python3",
-            "import os; os.environ.clear(); open('app.db', 'r+b').read()",
-        ),
-        ("bash", "cp app.db copy"),
-        ("bash", "mkdir to; cp -a app.db to"),
-        ("bash", "tar cf copy.tar app.db"),
-        ("bash", "ln -s app.db link; cat < link"),
-        ("bash", "sha256sum app.db"),
-    ] {
-        let lines = warnings(program, script);
-        assert_eq!(lines.len(), 1, "{script}: {lines:?}");
-        assert!(lines[0].contains("`sqlrep backup`"), "{lines:?}");
-    }
-}
-
-#[test]
 fn sqlite_that_bypasses_the_library_names_the_mount_command() {
     let script = "import sqlite3; sqlite3.connect('file:app.db?vfs=unix', uri=True)";
     let lines = warnings("python3", script);
@@ -128,7 +105,7 @@ for log in '0', '1':
     assert subprocess.check_output('./sqlite3', env=environment) == b'sqlrep marker 1\n'
 assert not was_read()
 
-os.pread(os.open('app.db', os.O_RDWR | os.O_CREAT), 100, 0)
+subprocess.check_output(['cat', 'app.db'], env={'PATH': os.environ['PATH']})
 assert was_read()
 "##;
     assert_eq!(warnings("python3", script), [""; 0]);

@@ -16,6 +16,18 @@ pub(super) fn file_type(path: &Path) -> io::Result<Option<fs::FileType>> {
     }
 }
 
+/// Opens a file that may be a marker. A preloaded `libsqlrep` lets a program read that only with
+/// these flags.
+pub(super) fn open_marker(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(target_os = "linux")]
+    std::os::unix::fs::OpenOptionsExt::custom_flags(
+        &mut options,
+        rustix::fs::OFlags::APPEND.bits().cast_signed(),
+    );
+    options.read(true).open(path)
+}
+
 /// Returns the start of the file at `path`, or `None` if there is nothing at that path. Anything
 /// but a regular file counts as empty.
 pub(super) fn read_start(path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -23,7 +35,7 @@ pub(super) fn read_start(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match file_type(path)? {
         None => return Ok(None),
         Some(kind) if kind.is_file() => {
-            let mut file = File::open(path)?.take(MARKER_BYTES_MAX as u64);
+            let mut file = open_marker(path)?.take(MARKER_BYTES_MAX as u64);
             file.read_to_end(&mut start)?;
         }
         Some(_) => {}

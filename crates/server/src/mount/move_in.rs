@@ -7,7 +7,7 @@
 
 use super::admission::{POLL_INTERVAL, admit, named_cluster};
 use super::files::is_displaced;
-use super::inspect::read_start;
+use super::inspect::{open_marker, read_start};
 use crate::mount_options::Mount;
 use crate::options::LEAVE_TIMEOUT;
 use crate::rqlite_data::is_initialized;
@@ -190,7 +190,7 @@ impl MoveIn {
             }
             return Ok(());
         }
-        let is_database = match File::open(&mount.path).and_then(|mut it| is_database(&mut it)) {
+        let is_database = match open_marker(&mount.path).and_then(|mut it| is_database(&mut it)) {
             // An earlier release was interrupted before it wrote the marker.
             Err(error) if error.kind() == ErrorKind::NotFound => false,
             result => result?,

@@ -211,7 +211,7 @@ fn node_recreates_lost_files_and_starts_next_to_a_replaced_marker() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_program_under_the_library_can_read_its_marker_but_not_destroy_it() {
+fn a_program_under_the_library_can_neither_copy_nor_destroy_its_marker() {
     let (mut cluster, directory) = (Cluster::new(1), tempfile::tempdir().unwrap());
     let (node, path) = (&mut cluster.nodes[0], directory.path().join("db"));
     node.spawn(&["--mode=page".to_owned(), flag("mount", &path)]);
@@ -219,11 +219,9 @@ fn a_program_under_the_library_can_read_its_marker_but_not_destroy_it() {
     assert!(node.stop().success());
     let before = fs::read(&path).unwrap();
     for (script, succeeds) in [
-        (
-            "cp db copy && cmp db copy && touch db && ln -s db link",
-            true,
-        ),
-        ("python3 -c \"assert open('db', 'r+').read()\"", true),
+        ("touch db && flock db true && ln -s db link", true),
+        ("cp db copy", false),
+        ("python3 -c \"open('db', 'r+').read()\"", false),
         ("rm db", false),
         ("rm .db-sqlrep", false),
         ("mv db db.corrupt", false),
