@@ -1,7 +1,7 @@
 //! A minimal state machine for tests, which sums numbers.
 
 use bytes::Bytes;
-use sqlrep_core::memory::{Ends, MemorySnapshot};
+use sqlrep_core::memory::{MemorySnapshot, MemoryState};
 use sqlrep_core::{
     Applied, AppliedState, CheckpointStep, Committed, EntryId, Epoch, EpochId, Interrupt,
     MachineError, NoInterrupt, Retry, Sealed, SnapshotKind, StateMachine, Step,
@@ -11,7 +11,7 @@ use std::io;
 /// A state machine that stores numbers in log order. Each request adds a number, and its reply is
 /// the new sum.
 #[derive(Default)]
-pub(crate) struct Sum(Ends<Vec<u64>>);
+pub(crate) struct Sum(MemoryState<Vec<u64>>);
 
 impl Sum {
     pub(crate) fn numbers(&self) -> Vec<u64> {
