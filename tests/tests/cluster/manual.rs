@@ -314,9 +314,11 @@ fn shell_page_lists_every_dot_command() {
     let (succeeded, help) = Terminal::for_cluster(&cluster).execute("sqlrep shell -c .help");
     assert!(succeeded && help.contains(".quit"), "{help}");
     let page = read("docs/reference/shell.md");
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| "));
+    let listed: String = rows.filter_map(|row| row.split('|').next()).collect();
     for line in help.lines().filter(|line| line.starts_with('.')) {
         let name = line.split(' ').next().unwrap();
-        assert!(page.contains(&format!("| `{name}")), "{name} is missing");
+        assert!(listed.contains(&format!("`{name}`")), "{name} is missing");
     }
 }
 
