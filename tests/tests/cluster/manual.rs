@@ -301,8 +301,6 @@ test_pages! {
     encryption_examples_match: "docs/backups/encryption.md", [];
     a_key_rotation_runs_from_start_to_end: "docs/backups/rotation.md", [];
     standalone_backup_examples_match: "docs/backups/standalone.md", [];
-    dqlite_guide_runs_from_start_to_end: "docs/migrating/dqlite.md", [];
-    litefs_guide_runs_from_start_to_end: "docs/migrating/litefs.md", [];
     backup_reference_examples_match: "docs/reference/backups.md", [];
     http_api_examples_match: "docs/reference/http-api.md", ["page", "statement"];
     shell_examples_match: "docs/reference/shell.md", ["statement"];
@@ -343,8 +341,8 @@ fn litestream_guide_runs_from_start_to_end() {
 /// No package provides sqld, so the test creates a directory in sqld's layout, with the newest row
 /// only in the WAL.
 #[test]
-fn libsql_guide_runs_from_start_to_end() {
-    let mut terminal = Terminal::open(free_addresses(2));
+fn dqlite_libsql_and_litefs_guide_runs_from_start_to_end() {
+    let mut terminal = Terminal::open(free_addresses(3));
     let root = terminal.directory.path().to_owned();
     let namespace = root.join("data.sqld/dbs/default");
     fs::create_dir_all(&namespace).unwrap();
@@ -359,7 +357,7 @@ fn libsql_guide_runs_from_start_to_end() {
     let files = || ["data", "data-wal", "wallog"].map(|name| fs::read(namespace.join(name)).ok());
     let before = files();
 
-    terminal.run_page("docs/migrating/libsql.md");
+    terminal.run_page("docs/migrating/dqlite.md");
     assert!(files() == before, "sqld's files were changed");
     let returned = Connection::open(root.join("returned.sqld/dbs/default/data")).unwrap();
     let state = "SELECT group_concat(body), page_size FROM notes, pragma_page_size";
