@@ -1,5 +1,8 @@
 //! Draws the charts of the manual, from the JSON output of `sqlrep bench compare`,
 //! `sqlrep bench modes` and `cargo xtask peers --only mount`.
+//!
+//! To redraw a chart, replace its results with those of an optimized build:
+//! `sqlrep bench compare --json > docs/images/compare.json && cargo xtask docs`.
 
 use crate::task::TaskResult;
 use serde_json::Value;
