@@ -160,9 +160,9 @@ pub trait Transport: Send + Sync {
     /// Waits for an incoming link. Returns `None` once the transport is closed.
     async fn accept(&self) -> Option<(NodeId, Lane, Link)>;
 
-    /// Returns the connection attempts, accepted or rejected, that cluster members made while this
-    /// node had no cluster. They show that the node may have lost its data. A transport without a
-    /// handshake reports none.
+    /// Returns the connection attempts, accepted or rejected, that members of a cluster made while
+    /// this node didn't belong to it. They show that the node may have lost its data. A transport
+    /// without a handshake reports none.
     fn member_calls(&self) -> Vec<MemberCall> {
         Vec::new()
     }

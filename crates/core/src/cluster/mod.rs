@@ -5,6 +5,7 @@
 //! | `genesis` | assigning the cluster id |
 //! | `join`, `bootstrap`, `probe` | bootstrapping or joining a cluster |
 //! | `rejoin` | distinguishing a new node from a member that has lost its data |
+//! | `rivals` | distinguishing a cluster that supersedes this one from a stray node |
 //! | `change`, `membership`, `transfer` | membership changes and leadership transfer |
 //! | `settings` | changing cluster settings at run time |
 //! | `leader_search`, `diagnostics` | probing and logging while there is no leader |
@@ -37,6 +38,7 @@ mod membership;
 mod priority;
 mod probe;
 mod rejoin;
+mod rivals;
 mod settings;
 mod stale_names;
 mod stall;

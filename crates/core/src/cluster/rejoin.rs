@@ -12,7 +12,7 @@
 //!
 //! A rejected call proves that the cluster exists, and a probe gives a member's address. A leader
 //! that runs an older release does not probe, in which case the node refuses to start. If no member
-//! can reach the node during the wait, it forms a new cluster.
+//! can reach the node during the wait, it forms a new cluster, which a later call stops (`rivals`).
 
 use crate::cluster::Membership;
 use crate::cluster::bootstrap::ProbeResult;

@@ -11,6 +11,7 @@
 //! | `databases` | the catalog, and handles for named databases |
 //! | `serve` | handling requests from other members |
 //! | `status`, `leadership` | status for operators and applications |
+//! | `rivals` | questions about the nodes of other clusters |
 //! | `checkpoints` | scheduling checkpoints and log purges |
 //! | `stop` | graceful and immediate shutdown |
 
@@ -18,6 +19,7 @@ mod api;
 mod checkpoints;
 mod databases;
 mod leadership;
+mod rivals;
 mod serve;
 mod status;
 mod stop;
