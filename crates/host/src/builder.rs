@@ -1,7 +1,7 @@
 //! Configures and starts a host.
 
 use crate::directory::{Directory, Kind};
-use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter, Port};
+use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter, Port, RivalWatch};
 use crate::standing::{enter_and_watch, store_cluster_id};
 use crate::{Host, HostError, key_expiry};
 use sqlrep_access::Trust;
@@ -168,6 +168,7 @@ impl Builder {
         kind.capabilities.key_expiry = true;
         let tls = self.load_secret()?;
         let directory = Directory::lock(&self.directory).await?;
+        duties::check_not_superseded(&*directory.disk)?;
         if let Some(open) = self.own_transport.take() {
             self.sockets = sockets_over(open(directory.identify(&kind, &self.address)?.node));
         }
@@ -215,8 +216,8 @@ impl Builder {
         let writer = IdentityWriter::start(&*env.executor, disk.clone(), identity, Clone::clone);
         tasks.spawn(alarm.watch(store_cluster_id(cluster, writer, id_sender)));
         let (sender, standing) = watch::channel(None);
-        let entering = enter_and_watch(member.clone(), tcp.clone(), plan, stored_id, sender);
-        tasks.spawn(alarm.watch(entering));
+        let rivals = RivalWatch::new(&member, &tcp, disk, env);
+        tasks.spawn(alarm.watch(enter_and_watch(rivals, plan, stored_id, sender)));
         Ok(Host {
             member,
             machine,

@@ -63,7 +63,8 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// Waits until this node can't continue, because its disk has failed, one of its tasks has
-    /// panicked or the cluster has rejected or removed it. The application should then exit.
+    /// panicked, the cluster has rejected or removed it, or another cluster has superseded its own.
+    /// The application should then exit.
     pub async fn failed(&self) -> HostError {
         tokio::select! {
             biased;

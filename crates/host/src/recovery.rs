@@ -11,8 +11,9 @@ impl Builder {
     /// it once, on one node, after a majority is lost for good. It doesn't start the node.
     ///
     /// **Acknowledged writes that this node hadn't synced are lost**, and writes in its log whose
-    /// outcome was unknown take effect. Make sure that the other nodes stay stopped. Then start
-    /// this node as usual, and the others with empty directories.
+    /// outcome was unknown take effect. Make sure that the other nodes stay stopped: they stop by
+    /// themselves only once they reach this node. Then start this node as usual, and the others
+    /// with empty directories.
     ///
     /// # Errors
     ///
@@ -61,7 +62,8 @@ impl Builder {
             cluster,
             ..identity
         };
-        Ok(identity.save(&**disk)?)
+        identity.save(&**disk)?;
+        Ok(duties::clear_superseded(&**disk)?)
     }
 }
 

@@ -1,9 +1,8 @@
 //! The background tasks that keep track of a host's place in its cluster.
 
-use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter, Lineage};
+use crate::duties::{self, ClusterWatch, IdentityFile, IdentityWriter, Lineage, RivalWatch};
 use sqlrep_core::{BootstrapPlan, ClusterId, Member, MemberError, StateMachine};
-use sqlrep_transport_tcp::TcpTransport;
-use std::sync::Arc;
+use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -14,39 +13,44 @@ pub(crate) type Standing = Option<Result<(), MemberError>>;
 
 /// Forms or joins the cluster, waits until its ID is `stored`, and keeps `standing` up to date.
 pub(crate) async fn enter_and_watch<M: StateMachine>(
-    member: Member<M>,
-    tcp: Arc<TcpTransport>,
+    rivals: RivalWatch<M>,
     plan: BootstrapPlan,
-    mut stored: watch::Receiver<ClusterId>,
+    stored: watch::Receiver<ClusterId>,
     standing: watch::Sender<Standing>,
 ) {
-    let awaits_calls = plan.expect == Some(1) && member.status().last.is_none();
-    let entering = duties::enter_cluster(&member, plan, Some(tcp.clone()), awaits_calls);
-    if let Err(error) = entering.await {
+    let awaits_calls = plan.expect == Some(1) && rivals.member.status().last.is_none();
+    if let Err(error) = duties::enter_cluster(&rivals, plan, awaits_calls).await {
         standing.send_replace(Some(Err(error)));
         return;
     }
+    let what = tokio::select! {
+        biased;
+        reason = rivals.stop_when_superseded() => reason,
+        never = watch_removal(&rivals.member, stored, &standing) => match never {},
+    };
+    standing.send_replace(Some(Err(MemberError::Refused { what })));
+}
+
+async fn watch_removal<M: StateMachine>(
+    member: &Member<M>,
+    mut stored: watch::Receiver<ClusterId>,
+    standing: &watch::Sender<Standing>,
+) -> Infallible {
     // A recovery needs the stored ID, so no call may succeed without it.
     if stored.wait_for(|id| id.0 != 0).await.is_err() {
-        return;
+        return std::future::pending().await;
     }
     loop {
-        standing.send_replace(Some(check(&member, &tcp)));
+        standing.send_replace(Some(check_not_removed(member)));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn check<M: StateMachine>(member: &Member<M>, tcp: &TcpTransport) -> Result<(), MemberError> {
-    let status = member.status();
-    let what = if status.removed {
-        "this node was removed from its cluster; to add it again, empty its directory"
-    } else if status.members.len() == 1 && tcp.is_claimed_by_other_cluster() {
-        // A larger cluster may just have inherited an address, and must not be stopped by that.
-        "this node has formed a cluster alone, but another cluster counts it as a member; move its \
-         directory aside, and list all nodes in Builder::cluster"
-    } else {
+fn check_not_removed<M: StateMachine>(member: &Member<M>) -> Result<(), MemberError> {
+    if !member.status().removed {
         return Ok(());
-    };
+    }
+    let what = "this node was removed from its cluster; to add it again, empty its directory";
     Err(MemberError::Refused { what: what.into() })
 }
 

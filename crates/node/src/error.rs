@@ -179,6 +179,9 @@ pub enum Failure {
     Raft(String),
     /// This node's settings are incompatible with the cluster's.
     Settings(String),
+    /// Another cluster has taken the place of this node's cluster. The node has stopped serving and
+    /// keeps its data. The text says what to do before it can start again.
+    Superseded(String),
 }
 
 impl Failure {

@@ -99,7 +99,7 @@ fn describe(failure: &Failure) -> String {
         Failure::Disk(cause) => format!("the disk failed: {cause}"),
         Failure::Corrupt(cause) => format!("corruption: {cause}"),
         Failure::Raft(cause) => format!("Raft stopped: {cause}"),
-        Failure::Settings(cause) => cause.clone(),
+        Failure::Settings(cause) | Failure::Superseded(cause) => cause.clone(),
         other => format!("{other:?}"),
     }
 }

@@ -45,7 +45,10 @@ pub(crate) struct NodeThread {
 fn describe(failure: &Failure) -> String {
     match failure {
         Failure::Disk(cause) => format!("the disk failed: {cause}"),
-        Failure::Corrupt(cause) | Failure::Raft(cause) | Failure::Settings(cause) => cause.clone(),
+        Failure::Corrupt(cause)
+        | Failure::Raft(cause)
+        | Failure::Settings(cause)
+        | Failure::Superseded(cause) => cause.clone(),
         other => format!("{other:?}"),
     }
 }

@@ -2,8 +2,7 @@
 //! this address. Such attempts reveal that this node may have lost its data directory.
 
 use crate::hello::{Hello, NodeInfo};
-use crate::validate::differ;
-use sqlrep_core::{Lane, MemberCall, NodeId};
+use sqlrep_core::{MemberCall, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -16,12 +15,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Callers {
-    /// The latest attempt for each expected node name. Attempts are recorded only while this node
-    /// has no cluster.
+    /// The latest attempt for each expected node name.
     calls: BTreeMap<NodeId, MemberCall>,
     reported: Option<Instant>,
-    /// When a leader of the cluster that this node was recovered from was last reported.
-    former_leader: Option<Instant>,
 }
 
 impl Callers {
@@ -31,23 +27,7 @@ impl Callers {
 
     /// Returns whether a second cluster has been reported recently.
     pub(crate) fn is_claimed(&self) -> bool {
-        is_recent(self.reported)
-    }
-
-    /// Returns whether a leader of this node's former cluster has been reported recently.
-    pub(crate) fn has_former_leader(&self) -> bool {
-        is_recent(self.former_leader)
-    }
-
-    /// Returns whether `call` is from a leader of the cluster that this node was recovered from,
-    /// and it is time to report that. Only a leader with new entries uses that lane.
-    pub(crate) fn record_former_leader(&mut self, us: &NodeInfo, call: &Hello) -> bool {
-        let is_former_leader = call.lane == Lane::Append
-            && differ(us.cluster, call.caller.cluster)
-            && call
-                .expects
-                .is_some_and(|expected| is_survivor(us, expected));
-        is_former_leader && report_if_due(&mut self.former_leader)
+        (self.reported).is_some_and(|at| at.elapsed() < 6 * REPORT_INTERVAL)
     }
 
     /// Records `call`, regardless of the handshake's outcome. Returns the call if it is time to
@@ -64,13 +44,10 @@ impl Callers {
             expected,
         };
         let has_our_name = expected.name() == us.node.name();
-        if us.cluster.0 == 0 {
-            if has_our_name || self.calls.len() < EXPECTED_MAX {
-                self.calls.insert(expected.name(), call);
-            }
-            return None;
+        if has_our_name || self.calls.len() < EXPECTED_MAX {
+            self.calls.insert(expected.name(), call);
         }
-        let is_claim = has_our_name && !is_survivor(us, expected);
+        let is_claim = us.cluster.0 != 0 && has_our_name && !is_survivor(us, expected);
         (is_claim && report_if_due(&mut self.reported)).then_some(call)
     }
 }
@@ -79,10 +56,6 @@ impl Callers {
 /// on purpose.
 fn is_survivor(us: &NodeInfo, expected: NodeId) -> bool {
     expected == us.node && expected != expected.name()
-}
-
-fn is_recent(reported: Option<Instant>) -> bool {
-    reported.is_some_and(|at| at.elapsed() < 6 * REPORT_INTERVAL)
 }
 
 fn report_if_due(reported: &mut Option<Instant>) -> bool {
@@ -97,7 +70,7 @@ fn report_if_due(reported: &mut Option<Instant>) -> bool {
 mod tests {
     use super::*;
     use crate::hello::tests::node_info;
-    use sqlrep_core::ClusterId;
+    use sqlrep_core::{ClusterId, Lane};
 
     fn id(name: u64, directory: u64) -> NodeId {
         NodeId::new(name).unwrap().for_directory(directory)
@@ -120,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_number_of_calls_is_recorded_while_there_is_no_cluster() {
+    fn bounded_number_of_calls_is_recorded() {
         let mut callers = Callers::default();
         callers.record(&us(0), &call(None));
         assert_eq!(callers.calls(), []);
@@ -153,25 +126,5 @@ mod tests {
         assert!(callers.is_claimed());
         tokio::time::advance(6 * REPORT_INTERVAL).await;
         assert!(!callers.is_claimed());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_leader_shows_a_survivor_that_its_former_cluster_runs() {
-        let mut callers = Callers::default();
-        let mut reports = |cluster, expected, lane| {
-            let call = Hello {
-                lane,
-                ..call(Some(expected))
-            };
-            callers.record_former_leader(&us(cluster), &call)
-        };
-        assert!(!reports(7, id(1, 5), Lane::Control));
-        assert!(!reports(7, id(1, 4), Lane::Append));
-        assert!(!reports(0, id(1, 5), Lane::Append));
-        assert!(!reports(node_info(2).cluster.0, id(1, 5), Lane::Append));
-        assert!(reports(7, id(1, 5), Lane::Append));
-        assert!(callers.has_former_leader() && !callers.is_claimed());
-        tokio::time::advance(6 * REPORT_INTERVAL).await;
-        assert!(!callers.has_former_leader());
     }
 }

@@ -83,6 +83,17 @@ impl Capabilities {
         suffix(release, "origin")
     }
 
+    /// Returns whether the node has entered its cluster, which is after the checks of its start.
+    pub(crate) fn has_entered(release: &str) -> bool {
+        suffix(release, "entered").is_some()
+    }
+
+    /// Returns `release` with that mark, which must not become the last of several suffixes.
+    pub(crate) fn mark_entered(release: &str) -> String {
+        let (version, suffixes) = release.split_at(release.find('+').unwrap_or(release.len()));
+        format!("{version}+entered{suffixes}")
+    }
+
     /// Returns the release string of a node.
     #[must_use]
     pub fn encode(self, version: &str, origin: Option<&str>) -> String {
@@ -155,6 +166,14 @@ mod tests {
             "v1+loads+rules.4",
         ] {
             assert_eq!(Capabilities::decode(text).encode("v1", None), text);
+        }
+    }
+
+    #[test]
+    fn the_mark_of_an_entered_node_follows_the_version() {
+        for (before, after) in [("v1", "v1+entered"), ("v1+rules.4", "v1+entered+rules.4")] {
+            assert_eq!(Capabilities::mark_entered(before), after);
+            assert!(Capabilities::has_entered(after) && !Capabilities::has_entered(before));
         }
     }
 

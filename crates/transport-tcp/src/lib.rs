@@ -61,6 +61,7 @@ mod link;
 mod link_sockets;
 mod listen;
 mod options;
+mod other_clusters;
 mod rendezvous;
 mod resolve;
 mod self_connect;
@@ -77,8 +78,8 @@ pub use encrypted::{LinkTls, TlsSockets};
 #[doc(hidden)]
 pub use link_sockets::sockets_over;
 pub use options::{Identity, Options, Stats};
-pub use rendezvous::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
 #[doc(hidden)]
-pub use shared::OtherCluster;
+pub use other_clusters::OtherCluster;
+pub use rendezvous::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
 pub use sockets::{Halves, Listener, ReadHalf, Sockets, WriteHalf, system_sockets};
 pub use transport::TcpTransport;

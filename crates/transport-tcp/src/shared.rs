@@ -5,10 +5,11 @@ use crate::handshake::{self, Failure};
 use crate::hello::{Decision, Hello, NodeInfo};
 use crate::link::LinkState;
 use crate::options::Counters;
+use crate::other_clusters::OtherClusters;
 use crate::self_connect::SelfConnectDetector;
 use crate::sockets::{Halves, Sockets};
 use crate::{Capabilities, Options, resolve, validate};
-use sqlrep_core::{ClusterId, DirectoryId, Lane, Link, NodeId, Peer, TransportError};
+use sqlrep_core::{DirectoryId, Lane, Link, NodeId, Peer, TransportError};
 use sqlrep_env::Lock;
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 pub(crate) type Arrival = (NodeId, Lane, Link);
 
@@ -29,18 +30,6 @@ const ORIGINS_MAX: usize = 1024;
 
 /// See [`TcpTransport::set_release_check`](crate::TcpTransport::set_release_check).
 pub(crate) type ReleaseCheck = Box<dyn Fn(&str) -> Result<(), String> + Send>;
-
-/// A node that was called and found in another cluster.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct OtherCluster {
-    /// The node that was called.
-    pub node: NodeId,
-    /// The cluster of that node.
-    pub cluster: ClusterId,
-    /// The caller's cluster at the time of the call.
-    pub own_cluster: ClusterId,
-}
 
 /// This node's identity, cluster membership and links.
 ///
@@ -56,8 +45,7 @@ pub(crate) struct TransportState {
     pub(crate) origins: BTreeMap<NodeId, IpAddr>,
     /// See [`TcpTransport::other_mode`](crate::TcpTransport::other_mode).
     pub(crate) other_mode: Option<String>,
-    /// See [`TcpTransport::other_cluster`](crate::TcpTransport::other_cluster).
-    pub(crate) other_cluster: Option<OtherCluster>,
+    pub(crate) other_clusters: OtherClusters,
     open_links: Vec<Weak<LinkState>>,
     closed: bool,
 }
@@ -98,6 +86,8 @@ pub(crate) struct Shared {
     links: Arc<Semaphore>,
     pub(crate) address: SocketAddr,
     pub(crate) self_connect: SelfConnectDetector,
+    /// Notified by each handshake with a node of another cluster.
+    pub(crate) met_other_cluster: Notify,
     state: Lock<TransportState>,
 }
 
@@ -117,6 +107,7 @@ impl Shared {
             closed: watch::channel(false).0,
             address,
             self_connect: SelfConnectDetector::default(),
+            met_other_cluster: Notify::new(),
             state: Lock::new(TransportState {
                 node_info,
                 members: BTreeMap::new(),
@@ -125,7 +116,7 @@ impl Shared {
                 callers: Callers::default(),
                 origins: BTreeMap::new(),
                 other_mode: None,
-                other_cluster: None,
+                other_clusters: OtherClusters::default(),
                 open_links: Vec::new(),
                 closed: false,
             }),
@@ -157,15 +148,11 @@ impl Shared {
         if call.caller.cluster.0 != 0 && call.expects.map(NodeId::name) == Some(us.node.name()) {
             self.record_mode(us, &call.caller);
         }
-        if self.state().callers.record_former_leader(us, call) {
-            tracing::error!(
-                leader = %call.caller.node,
-                other_cluster = %call.caller.cluster,
-                "the cluster that this node was recovered from accepts writes again; stop its \
-                 nodes, and save what they have accepted before you empty their data directories"
-            );
+        let reported = self.state().callers.record(us, call);
+        if validate::differ(us.cluster, call.caller.cluster) {
+            self.met_other_cluster.notify_one();
         }
-        let Some(call) = self.state().callers.record(us, call) else {
+        let Some(call) = reported else {
             return;
         };
         tracing::error!(
@@ -174,9 +161,8 @@ impl Shared {
             caller = %call.caller,
             other_cluster = %call.cluster,
             "two clusters claim this node: a member of another cluster is trying to connect to \
-             its node id. If this node was restarted with an empty data directory, it has formed \
-             a second cluster, and writes to it don't reach the first one: stop it, save what it \
-             has accepted, empty its data directory and start it with --join"
+             its node id. If the address was reused, remove this node from that cluster. If this \
+             node lost its data, it is in a second cluster, whose writes don't reach the first one"
         );
     }
 
@@ -279,12 +265,8 @@ impl Shared {
         let validator = |listener: &NodeInfo| self.validate_listener(&call, peer, listener);
         let observe = |listener: &NodeInfo| {
             self.record_mode(&us, listener);
-            if validate::differ(us.cluster, listener.cluster) {
-                self.state().other_cluster = Some(OtherCluster {
-                    node: listener.node,
-                    cluster: listener.cluster,
-                    own_cluster: us.cluster,
-                });
+            if self.state().other_clusters.record(&us, address, listener) {
+                self.met_other_cluster.notify_one();
             }
         };
         let called = handshake::call(&mut reading, &mut writing, &call, observe, validator);

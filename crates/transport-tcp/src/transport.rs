@@ -3,9 +3,9 @@
 use crate::hello::{Hello, NodeInfo};
 use crate::listen;
 use crate::options::TEXT_BYTES_MAX;
-use crate::shared::{Arrival, OtherCluster, ReleaseCheck, Shared, resolve_all, wait_for_close};
+use crate::shared::{Arrival, ReleaseCheck, Shared, resolve_all, wait_for_close};
 use crate::sockets::{Listener, Sockets, SystemSockets};
-use crate::{Capabilities, Identity, Options, Stats};
+use crate::{Capabilities, Identity, Options, OtherCluster, Stats};
 use async_trait::async_trait;
 use sqlrep_core::{
     ClusterId, DirectoryId, Lane, Link, MemberCall, NodeId, Peer, Transport, TransportError,
@@ -154,18 +154,25 @@ impl TcpTransport {
         self.shared.state().callers.is_claimed()
     }
 
-    /// Returns whether the cluster that this node was recovered from has recently had a leader.
+    /// Returns the nodes that this node has called and found in other clusters.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_former_leader(&self) -> bool {
-        self.shared.state().callers.has_former_leader()
+    pub fn other_clusters(&self) -> Vec<OtherCluster> {
+        self.shared.state().other_clusters.all()
     }
 
-    /// Returns the last node that this node has called and found in another cluster.
+    /// Waits for a handshake with a node of another cluster, in either direction, unless there has
+    /// been one since the previous wait. Only one task may wait.
     #[doc(hidden)]
-    #[must_use]
-    pub fn other_cluster(&self) -> Option<OtherCluster> {
-        self.shared.state().other_cluster
+    pub async fn wait_for_other_cluster(&self) {
+        self.shared.met_other_cluster.notified().await;
+    }
+
+    /// Announces in later handshakes that this node has passed the checks of its start.
+    #[doc(hidden)]
+    pub fn announce_entered(&self) {
+        let release = &mut self.shared.state().node_info.release;
+        *release = Capabilities::mark_entered(release);
     }
 
     /// Returns the statistics since startup.

@@ -12,6 +12,7 @@ mod new_cluster;
 mod replace;
 #[cfg(feature = "sql")]
 mod sql;
+mod superseded;
 
 pub use exposure::{ExposureError, OpenPorts, Port, check_exposure};
 pub use identity::{IdentityFile, check_no_data, create_subdirectories};
@@ -27,3 +28,4 @@ pub use sql::{
     common_rules, follow_rules, follow_sql_memory, handle_read_failure, oldest_known_rules,
     read_on_worker,
 };
+pub use superseded::{RivalWatch, SUPERSEDED, check_not_superseded, clear_superseded};

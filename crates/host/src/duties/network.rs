@@ -1,11 +1,9 @@
 //! Binds a member's address, enters its cluster, and tells the transport whom to admit.
 
-use super::lineage::Lineage;
+use super::superseded::RivalWatch;
 use crate::HostError;
-use sqlrep_core::{
-    BootstrapPlan, Cluster, ClusterId, JoinOutcome, Member, MemberError, StateMachine,
-};
-use sqlrep_transport_tcp::{Listener, OtherCluster, Sockets, TcpTransport};
+use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, JoinOutcome, MemberError, StateMachine};
+use sqlrep_transport_tcp::{Listener, Sockets, TcpTransport};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,45 +38,33 @@ pub async fn bind(sockets: &dyn Sockets, address: &str) -> Result<Box<dyn Listen
 }
 
 /// Forms or joins a cluster. With `awaits_calls`, the node is new, and waits to be called by a
-/// former cluster.
+/// former cluster. The caller must go on with [`RivalWatch::stop_when_superseded`].
 pub async fn enter_cluster<M: StateMachine>(
-    member: &Member<M>,
+    rivals: &RivalWatch<M>,
     plan: BootstrapPlan,
-    tcp: Option<Arc<TcpTransport>>,
     awaits_calls: bool,
 ) -> Result<JoinOutcome, MemberError> {
-    let called = tcp.clone().filter(|_| awaits_calls);
+    let refused = |what| MemberError::Refused { what };
     let entered = tokio::select! {
         biased;
-        entered = Box::pin(member.join_or_bootstrap(plan)) => entered,
-        mode = wait_for_other_mode(called) => Err(MemberError::Refused {
-            what: format!(
-                "this node's cluster uses {mode} mode; start the node in that mode. If you are \
-                 changing the mode, a node of the old cluster is still running; stop it"
-            ),
-        }),
+        entered = Box::pin(rivals.member.join_or_bootstrap(plan)) => entered,
+        mode = wait_for_other_mode(&rivals.tcp), if awaits_calls => Err(refused(format!(
+            "this node's cluster uses {mode} mode; start the node in that mode. If you are \
+             changing the mode, a node of the old cluster is still running; stop it"
+        ))),
+        reason = rivals.wait_for_reason() => return Err(refused(rivals.stop(reason).await)),
     };
     // The nodes that a recovery left behind may be a majority of the old cluster.
-    if let Some(other) = tcp.and_then(|tcp| tcp.other_cluster())
-        && Lineage(other.cluster).is_survivor_of(other.own_cluster)
-    {
-        let OtherCluster { node, cluster, .. } = other;
-        let what = format!(
-            "a recovery has replaced this node's cluster with cluster {cluster}, to which node \
-             {node} belongs; to join it, start this node with an empty data directory. To keep the \
-             old cluster instead, first stop the nodes of the new one"
-        );
-        return Err(MemberError::Refused { what });
+    rivals.check_start().await.map_err(refused)?;
+    if entered.is_ok() {
+        rivals.tcp.announce_entered();
     }
     entered
 }
 
 /// Waits until a cluster in another mode calls. Its members can't send this node their addresses,
 /// because the handshake rejects them.
-async fn wait_for_other_mode(tcp: Option<Arc<TcpTransport>>) -> String {
-    let Some(tcp) = tcp else {
-        return std::future::pending().await;
-    };
+async fn wait_for_other_mode(tcp: &TcpTransport) -> String {
     loop {
         if let Some(mode) = tcp.other_mode() {
             return mode;

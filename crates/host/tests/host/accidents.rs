@@ -159,4 +159,26 @@ async fn a_sole_founder_that_formed_a_second_cluster_fails() {
         "another cluster",
     );
     assert_fails(Simple::add(&alone, "b").await, "another cluster");
+    drop(alone);
+    assert_fails(Simple::start(site.node(0)).await, "prevents a start");
+}
+
+#[tokio::test]
+async fn a_cluster_without_the_secret_does_not_stop_a_sole_founder() {
+    let site = Site::new(3);
+    let [a, b, _c] = site.start_three::<Simple>().await;
+    Simple::add(&a, "a").await.unwrap();
+    lead(&b).await;
+    drop(a);
+
+    let (directory, secret) = (site.directory(3), site.directory(4));
+    fs::write(&secret, "0123456789abcdef".repeat(4)).unwrap();
+    let node = builder(&directory, &site.addresses[0]).cluster(&site.addresses[..1]);
+    // The other leader calls this address all the time, also while the node waits to be called.
+    let alone = Simple::start(node.secret_file(secret)).await.unwrap();
+    for count in 1..=20 {
+        let key = count.to_string();
+        assert_eq!(Simple::add(&alone, &key).await.unwrap(), count);
+        Simple::add(&b, &key).await.unwrap();
+    }
 }

@@ -1,8 +1,9 @@
 //! A lost majority, with each kind of state machine.
 
-use crate::fixture::{Counter, Simple, Site, assert_fails, test_with, until};
+use crate::fixture::{Counter, Simple, Site, WAIT, assert_fails, builder, test_with, until};
 use std::fs;
 use std::time::Duration;
+use tokio::time::timeout;
 
 test_with!(
     page: crate::fixture::Page, statement: crate::fixture::Statement, simple: crate::fixture::Simple
@@ -29,6 +30,7 @@ async fn a_survivor_forms_a_new_cluster_that_only_empty_nodes_can_join<C: Counte
     site.node(0).recover().await.unwrap();
     let early = site.start::<C>(0).await;
     assert_fails(C::add(&early, "split").await, "another cluster");
+    assert_eq!(C::add(&b, "lost later").await.unwrap(), 4);
     drop((early, b, c));
     for _restart in 0..2 {
         let a = site.start::<C>(0).await;
@@ -59,6 +61,37 @@ async fn a_survivor_forms_a_new_cluster_that_only_empty_nodes_can_join<C: Counte
     .await;
     a.stop().await.unwrap();
     assert_eq!(C::add(&c, "third").await.unwrap(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_former_members_stop_and_start_only_after_a_recovery_of_their_own() {
+    let site = Site::new(3);
+    let [a, b, c] = site.start_three::<Simple>().await;
+    for host in [&a, &b, &c] {
+        assert_eq!(Simple::add(host, "first").await.unwrap(), 1);
+    }
+    a.stop().await.unwrap();
+    assert_eq!(Simple::add(&b, "former").await.unwrap(), 2);
+
+    // The survivor doesn't look for the others, which would keep it from starting.
+    let alone = |node: usize| {
+        let address = &site.addresses[node];
+        builder(&site.directory(node), address).cluster([address])
+    };
+    alone(0).recover().await.unwrap();
+    let a = Simple::start(alone(0)).await.unwrap();
+    for former in [b, c] {
+        let error = timeout(WAIT, former.failed()).await.unwrap();
+        assert_fails::<()>(Err(error), "a recovery has replaced");
+        assert_fails(Simple::add(&former, "split").await, "data is intact");
+        former.stop().await.unwrap();
+    }
+    assert_eq!(Simple::count(&a).await.unwrap(), 1);
+    drop(a);
+
+    assert_fails(Simple::start(site.node(1)).await, "delete the file");
+    alone(1).recover().await.unwrap();
+    assert_eq!(Simple::count(&site.start(1).await).await.unwrap(), 2);
 }
 
 #[tokio::test]

@@ -1,13 +1,12 @@
 //! Joins or forms a cluster, and watches its membership and settings.
 
 use crate::directory::IdentityWriter;
-use crate::machine::Member;
+use crate::machine::{Machine, Member};
 use crate::settings::StoredSettings;
 use crate::{Failure, Lineage};
 use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError};
-use sqlrep_host::duties::{ClusterWatch, enter_cluster};
+use sqlrep_host::duties::{ClusterWatch, RivalWatch, enter_cluster};
 use sqlrep_service::TWO_VOTERS;
-use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -90,23 +89,33 @@ impl MembershipWatcher {
     }
 }
 
-/// Runs [`enter_cluster`], and publishes the outcome in `state`.
+/// Runs [`enter_cluster`], and publishes the outcome in `state`. If the node is superseded later,
+/// reports that in `failed`. A transport of the application has no handshake that shows `rivals`.
 pub(crate) async fn join_cluster(
     member: Member,
     plan: BootstrapPlan,
     settings: StoredSettings,
-    tcp: Option<Arc<TcpTransport>>,
+    rivals: Option<RivalWatch<Machine>>,
     awaits_calls: bool,
     state: watch::Sender<JoinState>,
+    failed: watch::Sender<Option<Failure>>,
 ) {
-    let entered = enter_cluster(&member, plan, tcp, awaits_calls).await;
-    state.send_replace(match entered {
-        Ok(how) => {
-            tracing::info!(?how, "this node is a cluster member");
-            JoinState::Entered
+    let entered = match &rivals {
+        Some(rivals) => enter_cluster(rivals, plan, awaits_calls).await,
+        None => Box::pin(member.join_or_bootstrap(plan)).await,
+    };
+    match entered {
+        Ok(how) => tracing::info!(?how, "this node is a cluster member"),
+        Err(error) => {
+            state.send_replace(JoinState::Refused(describe_join_error(&settings, &error)));
+            return;
         }
-        Err(error) => JoinState::Refused(describe_join_error(&settings, &error)),
-    });
+    }
+    state.send_replace(JoinState::Entered);
+    if let Some(rivals) = rivals {
+        let reason = rivals.stop_when_superseded().await;
+        failed.send_replace(Some(Failure::Superseded(reason)));
+    }
 }
 
 /// Describes why this node failed to join. `core` treats settings as opaque, so this function has

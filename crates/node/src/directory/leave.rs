@@ -12,7 +12,7 @@
 use crate::NodeError;
 use sqlrep_core::ClusterId;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
-use sqlrep_host::duties::replace;
+use sqlrep_host::duties::{SUPERSEDED, replace};
 use std::path::Path;
 
 const MARK: &str = "left";
@@ -21,12 +21,13 @@ const MARK: &str = "left";
 pub(crate) const REQUEST_FILE: &str = "initial-data";
 
 /// All files and directories of a node, except its lock file and the `rejoin` file.
-const FILES: [&str; 5] = [
+const FILES: [&str; 6] = [
     "identity",
     "identity.new",
     "applying",
     "passed-over",
     REQUEST_FILE,
+    SUPERSEDED,
 ];
 const DIRECTORIES: [&str; 4] = ["log", "db", "tmp", "changes"];
 

@@ -33,7 +33,7 @@ pub struct Node {
     pub(super) log: Arc<RaftLog>,
     pub(super) env: Env,
     pub(super) join_state: watch::Receiver<JoinState>,
-    /// Receivers for fatal failures, one from the log and one from the cluster settings check.
+    /// Receivers for fatal failures, one from the log and one from the checks of the cluster.
     pub(super) failed: [watch::Receiver<Option<Failure>>; 2],
     pub(super) tasks: JoinSet<()>,
     pub(super) pages_stop: PagesStop,
@@ -198,11 +198,11 @@ impl Node {
     /// Waits for a fatal failure, after which the process must exit. A panic in a background task
     /// is a [`Failure::Raft`].
     pub async fn failed(&self) -> Failure {
-        let [log, settings] = self.failed.clone();
+        let [log, cluster] = self.failed.clone();
         tokio::select! {
             biased;
             failure = wait_for_failure(log) => failure,
-            failure = wait_for_failure(settings) => failure,
+            failure = wait_for_failure(cluster) => failure,
             error = self.member_failed() => match error {
                 MemberError::Machine(error) => Failure::Disk(error.to_string()),
                 other => Failure::Raft(other.to_string()),

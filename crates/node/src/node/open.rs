@@ -69,6 +69,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     let (disk, env) = platform(options)?;
     let (disk, lock) = DirectoryLock::acquire(disk)?;
     leave::finish(&*disk)?;
+    duties::check_not_superseded(&*disk)?;
     let (functions, extensions) = extensions::open(options, &*disk)?;
     let (identity, setting_options) = identity(options, &*disk, &env)?;
     duties::create_subdirectories(&*disk)?;

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use sqlrep_core::{
     BootstrapPlan, Genesis, LogStore, PanicAlarm, Parts, Peer, PeerService, Transport,
 };
-use sqlrep_host::duties::{self, ClusterWatch};
+use sqlrep_host::duties::{self, ClusterWatch, RivalWatch};
 use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -165,8 +165,8 @@ fn run(
     let settings = identity.settings.clone();
     let retention_option = RetentionOption::new(options, &identity);
     let awaits_calls = plan.join.is_empty() && log.state().last.is_none();
-    let tcp = network.tcp.clone();
-    let (settings_failure, settings_failed) = watch::channel(None);
+    let rivals = (network.tcp.as_ref()).map(|tcp| RivalWatch::new(&member, tcp, &disk, &env));
+    let (cluster_failure, cluster_failed) = watch::channel(None);
     let watcher = MembershipWatcher {
         cluster: ClusterWatch::new(member.membership(), network.tcp),
         stored_id: identity.cluster,
@@ -178,7 +178,7 @@ fn run(
             Identity::to_file,
         )),
         has_two_voters: false,
-        failed: settings_failure,
+        failed: cluster_failure.clone(),
     };
     spawn(Box::pin(setting_options.apply(
         service.settings.clone(),
@@ -239,9 +239,10 @@ fn run(
         member,
         plan,
         settings,
-        tcp,
+        rivals,
         awaits_calls,
         sender,
+        cluster_failure,
     )));
     Node {
         service,
@@ -249,7 +250,7 @@ fn run(
         log,
         env,
         join_state,
-        failed: [failed, settings_failed],
+        failed: [failed, cluster_failed],
         tasks,
         pages_stop: PagesStop::new(),
         backup,

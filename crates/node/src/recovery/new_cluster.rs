@@ -16,7 +16,9 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::{Env, UnixMillis};
-use sqlrep_host::duties::{NOT_JOINED, append_new_cluster, close_log, has_genesis};
+use sqlrep_host::duties::{
+    NOT_JOINED, append_new_cluster, clear_superseded, close_log, has_genesis,
+};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::entry_id;
 use sqlrep_store::{Options, Store};
@@ -96,6 +98,7 @@ impl StoppedDirectory {
             ..identity.clone()
         };
         identity.save(&**disk)?;
+        clear_superseded(&**disk)?;
         Ok(survivor)
     }
 

@@ -208,17 +208,14 @@ impl Monitor for NodeService {
     }
 
     fn own_problems(&self) -> Vec<Problem> {
-        let claimed = match &self.peers.tcp {
-            Some(tcp) if tcp.is_claimed_by_other_cluster() => Some(
-                "another cluster counts this node as its member; if this node has lost its data, \
-                 stop it, empty its data directory and start it with --join",
-            ),
-            Some(tcp) if tcp.has_former_leader() => Some(
-                "the cluster that this node was recovered from accepts writes again; stop its nodes",
-            ),
-            _ => None,
-        };
-        let claimed = claimed.map(|what| ProblemKind::TwoClusters.with(what));
+        let is_claimed =
+            (self.peers.tcp.as_ref()).is_some_and(|it| it.is_claimed_by_other_cluster());
+        let claimed = is_claimed.then(|| {
+            ProblemKind::TwoClusters.with(
+                "another cluster counts this node as its member; if the address was reused, remove \
+                 this node from that cluster, and if this node has lost its data, let it rejoin",
+            )
+        });
         let (raft, backup) = (self.peers.member.status(), &self.extras.backups.continuous);
         let is_separate = raft.leader != Some(raft.node)
             && (backup.as_ref()).is_some_and(|it| it.is_separate.load(Ordering::Relaxed));

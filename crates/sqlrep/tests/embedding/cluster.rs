@@ -201,3 +201,33 @@ async fn nodes_with_a_secret_bootstrap_and_remove_a_member() -> Result<(), Error
     assert_eq!(nodes[0].database().execute(INCREMENT, ()).await, Ok(1));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_formed_a_second_cluster_fails_and_does_not_start_again() {
+    let data = tempfile::tempdir().unwrap();
+    let addresses = sqlrep_launcher::free_addresses(2).unwrap();
+    let builder = |directory: &str, at: usize| {
+        let builder = Node::builder(data.path().join(directory));
+        builder.id(format!("n{at}")).raft_address(&addresses[at])
+    };
+    let first = builder("lost", 0).start().await.unwrap();
+    let other = builder("other", 1).join(&addresses[..1]);
+    let other = other.start().await.unwrap();
+    other.ready().await.unwrap();
+    other.database().execute_batch(SCHEMA).await.unwrap();
+    other.shutdown().await.unwrap();
+    first.shutdown().await.unwrap();
+
+    let alone = builder("empty", 0).start().await.unwrap();
+    let db = alone.database();
+    db.execute_batch(SCHEMA).await.unwrap();
+    // Its join address would now reject it.
+    let other = builder("other", 1).start().await.unwrap();
+    let failed = tokio::time::timeout(Duration::from_secs(60), alone.failed());
+    let error = failed.await.unwrap();
+    assert!(error.to_string().contains("two clusters"), "{error}");
+    assert_eq!(db.execute(INCREMENT, ()).await, Err(error));
+    drop((alone, other));
+    let error = builder("empty", 0).start().await.unwrap_err();
+    assert!(error.to_string().contains("prevents a start"), "{error}");
+}

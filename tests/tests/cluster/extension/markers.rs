@@ -477,7 +477,7 @@ fn recovered_cluster_takes_the_markers() {
     restart(&mut cluster, 2);
 }
 
-/// Follows the way back in `docs/reference/node.md`.
+/// Follows the way back in `docs/operating/recovery.md`.
 #[test]
 fn node_that_was_recovered_by_mistake_returns_to_its_cluster() {
     let mut cluster = Mounted::start(&[]);
@@ -492,9 +492,9 @@ fn node_that_was_recovered_by_mistake_returns_to_its_cluster() {
     assert_eq!(run.code, Some(0), "{run:?}");
     start(&mut cluster.nodes[0], &[]);
     cluster.nodes[0].execute_ok("UPDATE t SET v = 'discarded'");
-    cluster.nodes[1..].iter().for_each(NodeProcess::resume);
 
     lose_data(&mut cluster.nodes[0]);
+    cluster.nodes[1..].iter().for_each(NodeProcess::resume);
     fs::remove_file(cluster.marker(0)).unwrap();
     cluster.spawn(0);
     wait_until_mounted(&mut cluster.nodes[0]);

@@ -6,4 +6,5 @@ mod initial_data;
 mod joining;
 mod membership;
 mod names;
+mod superseded;
 mod survivor;

@@ -1,7 +1,6 @@
 //! Recovery from quorum loss, and the warning for a cluster that can't tolerate the loss of a node.
 
 use crate::clients::invalid_input::copy_directory;
-use crate::harness::client::Outcome;
 use crate::harness::cluster::Cluster;
 use crate::harness::command::sqlrep;
 use crate::harness::mode::test_in_both_modes;
@@ -109,36 +108,6 @@ fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {
     assert!(raft.join("peers.info").exists() && !raft.join("peers.json").exists());
     cluster.nodes.truncate(1);
     assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[51]]));
-}
-
-/// The other nodes were only cut off, and never restart.
-#[test]
-fn a_survivor_reports_that_its_former_cluster_accepts_writes() {
-    let mut cluster = Cluster::start(3);
-    cluster
-        .nodes
-        .iter()
-        .for_each(NodeProcess::wait_until_joined);
-    cluster.nodes[0].execute_ok("CREATE TABLE t(a)");
-    assert!(cluster.nodes[0].stop().success());
-    cluster.nodes[1..].iter().for_each(NodeProcess::pause);
-    recover(&cluster, 0);
-    cluster.nodes[0].spawn(&[]);
-    until("the survivor is ready", || {
-        cluster.nodes[0].is_ready().then_some(())
-    });
-    cluster.nodes[0].wait_until_joined();
-    cluster.nodes[1..].iter().for_each(NodeProcess::resume);
-    until("the former cluster accepts a write", || {
-        let outcome = cluster.nodes[1].execute("INSERT INTO t VALUES (2)");
-        matches!(outcome, Outcome::Committed).then_some(())
-    });
-    let problems = until("the problem is reported", || {
-        let (_, problems) = cluster.nodes[0].get("/v1/problems")?;
-        problems.contains("two_clusters").then_some(problems)
-    });
-    assert!(problems.contains("was recovered from"), "{problems}");
-    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
 }
 
 /// A node purges its log only after it has installed a snapshot, and can crash in between.

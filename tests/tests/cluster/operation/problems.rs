@@ -134,8 +134,9 @@ fn failures_appear_everywhere() {
     );
 }
 
+/// A cluster with several members may just have inherited an address, so it keeps serving.
 #[test]
-fn a_node_that_has_formed_a_second_cluster_reports_it() {
+fn a_claim_on_a_member_of_a_larger_cluster_is_only_reported() {
     let mut cluster = Cluster::start(3);
     cluster.nodes.iter_mut().for_each(NodeProcess::kill);
     fs::remove_dir_all(&cluster.nodes[0].directory).unwrap();
@@ -143,11 +144,15 @@ fn a_node_that_has_formed_a_second_cluster_reports_it() {
     until("the node has formed a cluster", || {
         cluster.nodes[0].is_ready().then_some(())
     });
+    let mut second = cluster.new_node(4);
+    second.spawn(&[format!("--join={}", cluster.nodes[0].raft)]);
+    second.wait_until_joined();
     for node in &mut cluster.nodes[1..] {
         node.spawn(&[]);
     }
     let node = &cluster.nodes[0];
     expect(node, node, "TwoClusters", "another cluster");
+    node.execute_ok("CREATE TABLE t (v)");
 }
 
 #[test]

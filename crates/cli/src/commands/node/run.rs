@@ -69,7 +69,7 @@ impl RunError {
             ServerError::Failure(Failure::Disk(_)) => Exit::Disk,
             ServerError::Failure(Failure::Corrupt(_)) => Exit::Corrupt,
             ServerError::Failure(Failure::Raft(_)) => Exit::Raft,
-            ServerError::Failure(Failure::Settings(_))
+            ServerError::Failure(Failure::Settings(_) | Failure::Superseded(_))
             | ServerError::RqliteData(_)
             | ServerError::RqliteUnverified { .. }
             | ServerError::Seed { .. } => Exit::DirectoryRefused,
@@ -265,6 +265,7 @@ mod tests {
             (Failure::Disk("x".to_owned()), Exit::Disk),
             (Failure::Corrupt("x".to_owned()), Exit::Corrupt),
             (Failure::Raft("x".to_owned()), Exit::Raft),
+            (Failure::Superseded("x".to_owned()), Exit::DirectoryRefused),
         ] {
             let error = RunError::Server(ServerError::Failure(failure));
             assert_eq!(error.exit(), exit);
