@@ -22,7 +22,7 @@ groups:
       - alert: SqlrepTwoClusters
         expr: sqlrep_problem{kind="two_clusters"} == 1
         annotations:
-          summary: "{{ $labels.instance }} is claimed by two clusters; its log says which nodes to stop"
+          summary: "{{ $labels.instance }} is claimed by two clusters; see its log"
       - alert: SqlrepNoLeader
         expr: sqlrep_problem{kind="no_leader"} == 1
         for: 30s
