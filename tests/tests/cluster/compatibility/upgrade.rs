@@ -8,7 +8,7 @@ use crate::backups::retention::{self, retention};
 use crate::compatibility::released::transactions;
 use crate::harness::client::Outcome;
 use crate::harness::cluster::Cluster;
-use crate::harness::mode::test_in_both_modes;
+use crate::harness::mode::{mode, test_in_both_modes};
 use crate::harness::waiting::until;
 use serde_json::json;
 
@@ -146,6 +146,34 @@ fn an_upgrade_keeps_the_longest_retention_of_the_members() {
     assert_eq!(chosen, "720h");
 }
 
+/// Release 0.1.7 loads such a schema, and then can't apply the next write.
+fn a_database_that_the_last_release_cant_open_is_repaired_by_a_load() {
+    const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, x);
+        CREATE VIRTUAL TABLE f USING fts5(a);
+        CREATE TRIGGER x AFTER INSERT ON f_data BEGIN SELECT 1; END;";
+    const INSERT: &str = "INSERT INTO t(x) VALUES (1)";
+    let mut cluster = Cluster::new(1);
+    spawn_released(&mut cluster, 0..1);
+    let node = &mut cluster.nodes[0];
+    node.expect_exit();
+    let loaded = node.send("/db/load", SCHEMA).unwrap().json();
+    assert!(loaded["results"][0]["error"].is_null(), "{loaded}");
+    assert_ne!(node.execute(INSERT), Outcome::Committed);
+    match mode() {
+        "page" => node.kill(),
+        _ => assert_eq!(node.wait_for_exit().code(), Some(7)),
+    }
+
+    spawn(&mut cluster, 0);
+    let node = &cluster.nodes[0];
+    let outcome = node.execute(INSERT);
+    let names_cause = matches!(&outcome, Outcome::Rejected(why) if why.contains("x is on f_data"));
+    assert!(names_cause, "{outcome:?}");
+    node.send("/db/load", "DROP TRIGGER x;").unwrap();
+    node.execute_ok(INSERT);
+    check_rows(&cluster, 1);
+}
+
 /// The transaction moves a unique value between rows, so the order of its events matters.
 fn all_nodes_serve_the_same_feed_during_an_upgrade() {
     let mut cluster = Cluster::with_flags(3, &["--change-feed"]);
@@ -177,4 +205,6 @@ test_in_both_modes!(
     backup_continues_during_an_upgrade,
     #[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
     all_nodes_serve_the_same_feed_during_an_upgrade,
+    #[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+    a_database_that_the_last_release_cant_open_is_repaired_by_a_load,
 );
