@@ -285,8 +285,7 @@ test_pages! {
     driver_examples_match: "docs/applications/drivers.md", ["page"];
     http_guide_examples_match: "docs/applications/http.md", ["page", "statement"];
     consistency_examples_match: "docs/applications/transactions.md", ["page"];
-    change_feed_examples_match: "docs/applications/change-feed.md", ["page"];
-    webhook_examples_match: "docs/applications/webhook.md", [];
+    change_feed_examples_match: "docs/applications/change-feed.md", [];
     extension_examples_match: "docs/applications/extensions.md", ["page", "statement"];
     production_guide_runs_from_start_to_end: "docs/operating/production.md", [];
     security_examples_match: "docs/operating/security.md", [];

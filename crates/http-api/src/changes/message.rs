@@ -1,4 +1,4 @@
-//! The messages of a stream. `docs/reference/events.md` describes their fields.
+//! The messages of a stream. `docs/applications/change-feed.md` describes their fields.
 //!
 //! The data of a message is one line of JSON that repeats the message's type and ID, so it is
 //! complete without them. JSON strings escape line breaks, so no value can end a message early.
