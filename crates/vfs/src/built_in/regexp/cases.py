@@ -1,8 +1,9 @@
 """Generates patterns, and prints the texts in which Python's `re` finds each of them.
 
 The first line has the texts. Each other line has a pattern, and one digit for each text. Patterns
-and texts are in hexadecimal. The generator omits the differences that docs/reference/extensions.md lists for
-all patterns.
+and texts are in hexadecimal. The generator omits what sqlrep always treats differently from Python:
+`$` before a final line feed, POSIX classes, combining marks and connectors in `\\w`, U+001C to
+U+001F in `\\s`, `\\B` in an empty text, and the dotted and dotless I in `(?i)`.
 """
 
 import random
