@@ -30,7 +30,7 @@ fn bytes_after(fill: impl FnOnce(&mut Keys)) -> u64 {
     u64::try_from(allocated.bytes_current).unwrap()
 }
 
-/// `docs/reference/limits.md` states this size.
+/// `docs/operating/requirements.md` states this size.
 #[test]
 fn key_takes_at_most_100_bytes_besides_its_reply() {
     for (reply_bytes, bytes_max) in [(8, 108), (1000, 1120)] {
