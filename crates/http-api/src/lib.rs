@@ -38,8 +38,7 @@
 //!    still waiting.
 //!
 //! The crate is independent of the replication mode, and the write queue holds the only request
-//! data that outlives a request. `docs/reference/rqlite.md` lists and explains the differences from
-//! rqlite.
+//! data that outlives a request. `docs/migrating/rqlite.md` lists the differences from rqlite.
 #![forbid(unsafe_code)]
 
 mod access;
