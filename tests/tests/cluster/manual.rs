@@ -283,7 +283,6 @@ test_pages! {
     many_databases_examples_match: "docs/applications/many-databases.md", [];
     schema_change_examples_match: "docs/applications/schema-changes.md", ["page"];
     driver_examples_match: "docs/applications/drivers.md", ["page"];
-    http_guide_examples_match: "docs/applications/http.md", ["page", "statement"];
     consistency_examples_match: "docs/applications/transactions.md", ["page"];
     change_feed_examples_match: "docs/applications/change-feed.md", [];
     extension_examples_match: "docs/applications/extensions.md", ["page", "statement"];
@@ -301,7 +300,7 @@ test_pages! {
     a_key_rotation_runs_from_start_to_end: "docs/backups/rotation.md", [];
     standalone_backup_examples_match: "docs/backups/standalone.md", [];
     backup_reference_examples_match: "docs/reference/backups.md", [];
-    http_api_examples_match: "docs/reference/http-api.md", ["page", "statement"];
+    http_api_examples_match: "docs/applications/http.md", ["page", "statement"];
     shell_examples_match: "docs/reference/shell.md", ["statement"];
 }
 

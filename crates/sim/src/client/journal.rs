@@ -195,7 +195,7 @@ impl JournalClient {
         result
     }
 
-    /// Sends a request and classifies its response as `docs/reference/http-api.md` describes.
+    /// Sends a request and classifies its response as `docs/applications/http.md` describes.
     async fn post(&self, target: &str, key: Option<&str>, body: Vec<u8>) -> CallResult {
         let headers: Vec<_> = key.iter().map(|key| ("idempotency-key", *key)).collect();
         let path = match self.world.database {
