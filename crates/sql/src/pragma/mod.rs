@@ -333,14 +333,44 @@ mod tests {
     }
 
     #[test]
+    fn reasons_are_reworded_for_clients() {
+        for (name, expected) in [
+            (
+                "auto_vacuum",
+                "the file format is fixed when the database is created",
+            ),
+            ("default_cache_size", "the pragma is deprecated in SQLite"),
+            ("max_page_count", "the server manages memory and files"),
+            (
+                "schema_version",
+                "it would disable a safeguard of the database",
+            ),
+            (
+                "secure_delete",
+                "the log and the other nodes retain deleted data for some time",
+            ),
+        ] {
+            let pragma = table::ALL.iter().find(|one| one.name == name).unwrap();
+            let (SetBehavior::Only(_, reason) | SetBehavior::Rejected(reason)) = pragma.on_set
+            else {
+                panic!("{name} has no reason for a rejection");
+            };
+            let reworded = crate::client_message::reword(rusqlite::ffi::SQLITE_AUTH, reason);
+            assert_eq!(reworded, expected);
+        }
+    }
+
+    #[test]
     fn documentation_has_the_same_table() {
         let page = include_str!("../../../../docs/reference/sql.md");
-        let rows = table::ALL.iter().map(Pragma::row);
-        let missing: Vec<String> = rows.filter(|row| !page.contains(row)).collect();
-        assert!(
-            missing.is_empty(),
-            "docs/reference/sql.md is missing these rows:\n{}",
-            missing.join("\n")
-        );
+        let (_, rest) = page.split_once("\n## Pragmas\n").unwrap();
+        let (section, _) = rest.split_once("\n#").unwrap();
+        for pragma in table::ALL {
+            let name = format!("`{}`", pragma.name);
+            let mut rows = section.lines().filter_map(|line| line.strip_prefix("| "));
+            let row = rows.find(|row| row.contains(&name));
+            let effect = row.and_then(|row| row.split(" | ").next());
+            assert_eq!(effect, pragma.documented_effect(), "{name}");
+        }
     }
 }

@@ -172,35 +172,23 @@ pub(super) const ALL: &[Pragma] = {
 
 #[cfg(test)]
 impl Pragma {
-    /// Returns the pragma's row in `docs/reference/sql.md`: its name, the effect of reading it in
-    /// statement mode and in page mode, and the effect of setting it.
-    pub(super) fn row(&self) -> String {
-        let (statement, page) = match self.on_read {
-            ReadBehavior::Deterministic | ReadBehavior::NodeLocal | ReadBehavior::DataVersion => {
-                ("supported", "supported")
+    /// Returns the first cell of the pragma's row in `docs/reference/sql.md`, which groups the
+    /// pragmas by the effect of setting them. A pragma that only takes an argument has no row.
+    pub(super) fn documented_effect(&self) -> Option<&'static str> {
+        Some(match self.on_set {
+            SetBehavior::Argument => return None,
+            SetBehavior::Stored => "Is stored in the database",
+            SetBehavior::ForeignKeys | SetBehavior::DeferForeignKeys => {
+                "Lasts for the request or session"
             }
-            ReadBehavior::FullScan => ("supported in queries only", "supported"),
-            ReadBehavior::NoOp => ("no effect", "no effect"),
-            ReadBehavior::Optimize => ("gathers statistics", "gathers statistics"),
-        };
-        let set = match self.on_set {
-            SetBehavior::Argument if self.on_read == ReadBehavior::Optimize => {
-                "the value is the mask of optimizations".to_owned()
-            }
-            SetBehavior::Argument => "read-only".to_owned(),
-            SetBehavior::Stored => "stored in the database".to_owned(),
             SetBehavior::Reported if self.name == "busy_timeout" => {
-                "limits the wait for other writers".to_owned()
+                "Lasts for the request or session"
             }
-            SetBehavior::Ignored | SetBehavior::Reported => "no effect".to_owned(),
-            SetBehavior::Only(values, reason) => format!("only to `{}`: {reason}", values[0]),
-            SetBehavior::PageSize => format!("only to its current value: {FORMAT}"),
-            SetBehavior::RecursiveTriggers => format!("only to its current value: {CLUSTER}"),
-            SetBehavior::ForeignKeys => "for the rest of the request or session".to_owned(),
-            SetBehavior::DeferForeignKeys => "until the next COMMIT".to_owned(),
-            SetBehavior::Rejected(reason) => format!("rejected: {reason}"),
-        };
-        let set = crate::client_message::reword(rusqlite::ffi::SQLITE_AUTH, &set);
-        format!("| `{}` | {statement} | {page} | {set} |", self.name)
+            SetBehavior::Ignored | SetBehavior::Reported => "Has no effect",
+            SetBehavior::Only(..) | SetBehavior::PageSize | SetBehavior::RecursiveTriggers => {
+                "Is accepted only with the current value"
+            }
+            SetBehavior::Rejected(_) => "Is rejected",
+        })
     }
 }
