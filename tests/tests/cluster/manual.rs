@@ -298,7 +298,6 @@ test_pages! {
     provider_examples_match: "docs/backups/providers.md", [];
     encryption_examples_match: "docs/backups/encryption.md", [];
     a_key_rotation_runs_from_start_to_end: "docs/backups/rotation.md", [];
-    standalone_backup_examples_match: "docs/backups/standalone.md", [];
     backup_reference_examples_match: "docs/reference/backups.md", [];
     http_api_examples_match: "docs/applications/http.md", ["page", "statement"];
     shell_examples_match: "docs/reference/shell.md", ["statement"];

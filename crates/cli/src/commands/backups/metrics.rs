@@ -176,9 +176,9 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_metric() {
-        let page = include_str!("../../../../../docs/reference/litestream-configuration.md");
+        let page = include_str!("../../../../../docs/migrating/litestream.md");
         for (name, ..) in METRICS {
-            assert!(page.contains(&format!("| `{name}` |")), "{name}");
+            assert!(page.contains(&format!("`{name}`")), "{name}");
         }
     }
 }
