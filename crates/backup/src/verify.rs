@@ -12,7 +12,9 @@ use crate::store::{FileId, Store, StoredFile};
 use roaring::RoaringBitmap;
 use sqlrep_env::{Clock, Retry};
 use sqlrep_ltx::{Decoder, Header, LtxError, is_lock_page};
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// Number of pages to read between two pauses.
@@ -118,9 +120,20 @@ fn read(
         pages += 1;
         if pages % PAGES_PER_PAUSE == 0 && !store.is_inline() {
             let worked = clock.now().since(began);
-            Handle::current().block_on(tokio::time::sleep(worked * PAUSE_FACTOR));
+            pause(worked * PAUSE_FACTOR).map_err(io::Error::other)?;
             began = clock.now();
         }
     }
     Ok(())
+}
+
+/// Blocks this thread. Fails if the runtime shuts down, which would panic a timer outside a task.
+fn pause(length: Duration) -> Result<(), BackupError> {
+    let runtime = Handle::current();
+    let timer = runtime.spawn(tokio::time::sleep(length));
+    runtime
+        .block_on(timer)
+        .map_err(|error| BackupError::Source {
+            source: error.into(),
+        })
 }

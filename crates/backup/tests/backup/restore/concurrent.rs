@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::faulty_store::{Call, Fault, faulty};
-use sqlrep_backup::{Compactor, Job, restore_goal};
+use sqlrep_backup::{Compactor, Job, read_back, restore_goal};
+use std::sync::mpsc;
+use tokio::runtime::Builder;
 
 /// Plans a restore of `goal` at transaction 4. Then the writer continues to transaction 6, and
 /// compacts and deletes level 0, optionally after a new snapshot.
@@ -141,4 +143,42 @@ fn files_are_compacted_and_expire_although_snapshots_take_their_whole_interval()
             backup.states[20]
         );
     });
+}
+
+/// Reports whether its owner was dropped by a panic.
+struct PanicReport(mpsc::Sender<bool>);
+
+impl Drop for PanicReport {
+    fn drop(&mut self) {
+        self.0.send(std::thread::panicking()).unwrap();
+    }
+}
+
+#[test]
+fn a_verification_that_outlives_its_runtime_does_not_panic() {
+    const FIRST_PAUSE: u32 = 256;
+    let (report, has_panicked) = mpsc::channel();
+    let (resume, resumed) = mpsc::channel();
+    let (reach, mut reached) = tokio::sync::mpsc::channel(1);
+    let report = PanicReport(report);
+    let visit = move |page, _: &[u8]| {
+        let _owned = &report;
+        if page == FIRST_PAUSE {
+            reach.try_send(()).unwrap();
+            resumed.recv().unwrap()
+        }
+    };
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let _backup = runtime.block_on(async {
+        let mut backup = TestBackup::new().await;
+        backup.change(2 * FIRST_PAUSE, &[]).await;
+        let (store, clock) = (backup.store.clone(), Env::real().clock);
+        let plan = Plan::find(&store, Goal::Newest).await.unwrap();
+        tokio::spawn(read_back(store, plan, clock, visit));
+        reached.recv().await.unwrap();
+        backup
+    });
+    runtime.shutdown_background();
+    resume.send(()).unwrap();
+    assert_eq!(has_panicked.recv(), Ok(false));
 }
