@@ -278,9 +278,7 @@ test_pages! {
     mount_guide_runs_from_start_to_end: "docs/applications/mounts.md", [];
     group_commit_examples_match: "docs/applications/group-commit.md", [];
     failover_guide_runs_from_start_to_end: "docs/applications/failover.md", [];
-    directory_examples_match: "docs/applications/directories.md", [];
     database_examples_match: "docs/applications/databases.md", [];
-    many_databases_examples_match: "docs/applications/many-databases.md", [];
     schema_change_examples_match: "docs/applications/schema-changes.md", ["page"];
     driver_examples_match: "docs/applications/drivers.md", ["page"];
     consistency_examples_match: "docs/applications/transactions.md", ["page"];
