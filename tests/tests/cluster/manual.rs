@@ -281,7 +281,7 @@ test_pages! {
     database_examples_match: "docs/applications/databases.md", [];
     schema_change_examples_match: "docs/applications/schema-changes.md", ["page"];
     driver_examples_match: "docs/applications/drivers.md", ["page"];
-    consistency_examples_match: "docs/applications/transactions.md", ["page"];
+    guarantee_examples_match: "docs/reference/guarantees.md", ["page"];
     change_feed_examples_match: "docs/applications/change-feed.md", [];
     extension_examples_match: "docs/applications/extensions.md", ["page", "statement"];
     production_guide_runs_from_start_to_end: "docs/operating/production.md", [];

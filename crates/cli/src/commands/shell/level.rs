@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-/// A read consistency level (see `docs/reference/consistency.md`).
+/// A read consistency level (see `docs/reference/guarantees.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Level {
     /// Read the connected node's local data, which may be stale
