@@ -1,6 +1,6 @@
 //! The exit codes. They are a stable interface, because process supervisors act on them.
 //!
-//! `docs/reference/node.md` has the same table, and a test compares the two.
+//! `docs/operating/membership.md` has the same table, and a test compares the two.
 
 use std::process::ExitCode;
 
@@ -93,10 +93,13 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_every_exit_code() {
-        let page = include_str!("../../../docs/reference/node.md");
+        let page = include_str!("../../../docs/operating/membership.md");
         for exit in Exit::ALL {
             let row = format!("| {} | {} |", exit.code(), exit.meaning());
-            assert!(page.contains(&row), "docs/reference/node.md lacks {row}");
+            assert!(
+                page.contains(&row),
+                "docs/operating/membership.md lacks {row}"
+            );
         }
     }
 

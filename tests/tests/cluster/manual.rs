@@ -6,6 +6,7 @@
 //!
 //! All commands of a page run in one Bash process, in order, and each must exit with code 0. The
 //! ports 4001 to 4006 are replaced with free ports. The tests need `bash`, `curl` and `python3`.
+//! `transcripts/` has set-ups and checks in the same form, which would teach a reader nothing.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::command::{binary, program};
@@ -285,9 +286,7 @@ test_pages! {
     change_feed_examples_match: "docs/applications/change-feed.md", [];
     extension_examples_match: "docs/applications/extensions.md", ["page", "statement"];
     production_guide_runs_from_start_to_end: "docs/operating/production.md", [];
-    security_examples_match: "docs/operating/security.md", [];
-    a_leaked_secret_is_replaced: "docs/operating/leaked-secret.md", [];
-    a_clusters_life_runs_from_start_to_end: "docs/operating/rehearsal.md", [];
+    a_clusters_life_runs_from_start_to_end: "tests/tests/cluster/transcripts/rehearsal.md", [];
     monitoring_examples_match: "docs/operating/monitoring.md", ["page"];
     maintenance_examples_match: "docs/operating/maintenance.md", ["page"];
     upgrade_examples_match: "docs/operating/upgrading.md", ["page"];
@@ -299,6 +298,14 @@ test_pages! {
     backup_reference_examples_match: "docs/reference/backups.md", [];
     http_api_examples_match: "docs/applications/http.md", ["page", "statement"];
     shell_examples_match: "docs/reference/shell.md", ["statement"];
+}
+
+#[test]
+fn security_examples_match_and_replace_a_leaked_secret() {
+    let mut terminal = Terminal::open(free_addresses(6));
+    terminal.run_page("tests/tests/cluster/transcripts/security-before.md");
+    terminal.run_page("docs/operating/security.md");
+    terminal.run_page("tests/tests/cluster/transcripts/security-after.md");
 }
 
 #[test]

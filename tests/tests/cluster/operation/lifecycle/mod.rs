@@ -1,4 +1,4 @@
-//! Machines that `sqlrep init` has set up. `docs/operating/rehearsal.md` covers a whole life.
+//! Machines that `sqlrep init` has set up. `transcripts/rehearsal.md` covers a whole life.
 
 mod applications;
 mod machines;
