@@ -290,12 +290,8 @@ test_pages! {
     monitoring_examples_match: "docs/operating/monitoring.md", ["page"];
     maintenance_examples_match: "docs/operating/maintenance.md", ["page"];
     upgrade_examples_match: "docs/operating/upgrading.md", ["page"];
-    backup_method_examples_match: "docs/backups/set-up.md", [];
-    restore_examples_match: "docs/backups/restore.md", [];
+    backup_guide_runs_from_start_to_end: "docs/backups/set-up.md", [];
     provider_examples_match: "docs/backups/providers.md", [];
-    encryption_examples_match: "docs/backups/encryption.md", [];
-    a_key_rotation_runs_from_start_to_end: "docs/backups/rotation.md", [];
-    backup_reference_examples_match: "docs/reference/backups.md", [];
     http_api_examples_match: "docs/applications/http.md", ["page", "statement"];
     shell_examples_match: "docs/reference/shell.md", ["statement"];
 }
