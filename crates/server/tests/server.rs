@@ -297,8 +297,15 @@ fn background_tasks_report_their_failures_and_their_recovery() {
     options.auto_backup = Some(AutoBackup::read(&config("interval", "50ms".into())).unwrap());
     options.vacuum_interval = Some(Duration::from_millis(200));
     options.optimize_interval = Some(Duration::from_millis(200));
-    with_server(options, async |server| {
-        post(server, "/db/execute", "CREATE TABLE t (v)").await;
+    let result = run(options, async |server| {
+        // The destination may hold a backup, so the cluster serves only once it has data.
+        let initial_data = server.node().initial_data();
+        let guarded = tokio::time::timeout(TIMEOUT, initial_data.guarded());
+        guarded.await.unwrap();
+        let load = "POST /db/load HTTP/1.0\r\nContent-Length: 18\r\n\r\nCREATE TABLE t (v)";
+        let response = exchange(server.http_address(), load).await;
+        assert!(response.starts_with("HTTP/1.0 200"), "{response}");
+        server.node().ready(TIMEOUT).await?;
         for task in ["auto_restore", "auto_backup"] {
             assert!(task_status(server, task, "failures").await["failing"].is_string());
             let metrics = get(server, "/metrics").await;
@@ -313,7 +320,9 @@ fn background_tasks_report_their_failures_and_their_recovery() {
         }
         let uploads = get(server, "/status?key=auto_backups").await;
         assert!(uploads.contains("app.db") && !uploads.contains("0001-01-01"));
+        Ok::<_, ServerError>(())
     });
+    result.unwrap();
 }
 
 #[test]
