@@ -87,7 +87,7 @@ async fn the_result_of_each_job_is_reported() {
         snapshot: Duration::MAX,
         ..Levels::default()
     };
-    let (report, reports) = std::sync::mpsc::channel();
+    let (report, reports) = mpsc::channel();
     let mut compactor = Compactor::new(faulty(&backup.store, decide), levels)
         .with_observer(move |job, error| report.send((job, error.is_some())).unwrap());
     let place = backup.store.name();
