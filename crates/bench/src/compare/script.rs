@@ -127,9 +127,10 @@ impl Script {
             Value::from_iter([Value::from(&*statement.sql)].into_iter().chain(parameters))
         };
         let body: Value = self.statements.iter().map(encode).collect();
+        // Without `blob_array`, a query fails on a BLOB from an expression or an untyped column.
         let path = match self.statements.len() {
-            1 => "/db/request",
-            _ => "/db/request?transaction",
+            1 => "/db/request?blob_array",
+            _ => "/db/request?blob_array&transaction",
         };
         post(out, path, &body.to_string());
         Ok(())

@@ -4,12 +4,16 @@
 //! column without a declared type reports the type of its value in the first row.
 //!
 //! rqlite's clients expect a BLOB in a text column or an expression as a string, which can't hold
-//! invalid UTF-8. With `blob_array`, every BLOB is an array of its bytes instead.
+//! invalid UTF-8. With `blob_array`, every BLOB is an array of its bytes instead. A query whose
+//! result needs that parameter fails without it, and a write gets the arrays unasked.
 
 use crate::format::{date, json};
 use sqlrep_sql::{Outcome, Reply, Rows, SqlError, Value, Written};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// SQLite's result code for a value of the wrong type.
+const SQLITE_MISMATCH: i32 = 20;
 
 /// Output options from the query parameters.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,6 +29,8 @@ pub(crate) struct Format {
     /// Whether this is the response to a read. In the associative format, a read's errors have an
     /// empty `rows` field.
     pub(crate) read: bool,
+    /// Whether the statements may have changed something, so that they can't simply be repeated.
+    pub(crate) may_have_written: bool,
 }
 
 /// The top-level fields other than `results`.
@@ -51,8 +57,7 @@ pub(crate) fn reply(reply: &Reply, format: Format, envelope: Envelope<'_>) -> Ve
         }
         match outcome {
             Outcome::Written(written) => self::written(&mut out, written, format),
-            Outcome::Rows(rows) if format.associative => associative(&mut out, rows, format),
-            Outcome::Rows(rows) => self::rows(&mut out, rows, format),
+            Outcome::Rows(rows) => exact_rows(&mut out, rows, format),
             Outcome::Failed(error) => failed(&mut out, error, format),
         }
     }
@@ -157,8 +162,37 @@ pub(crate) fn list<T>(
     out.push(b']');
 }
 
-fn rows(out: &mut Vec<u8>, rows: &Rows, format: Format) {
+/// Renders rows in a format that preserves their BLOBs, or else an error.
+fn exact_rows(out: &mut Vec<u8>, rows: &Rows, mut format: Format) {
     let columns = Columns::of(rows);
+    if !format.blob_array
+        && let Some(at) = columns.find_binary_in_text()
+    {
+        if !format.may_have_written {
+            return failed(out, &needs_blob_array(&rows.columns[at]), format);
+        }
+        // Clients take an error for a write that has failed, and would repeat it. The rows of a
+        // DELETE with RETURNING would also be lost for good.
+        format.blob_array = true;
+    }
+    match format.associative {
+        true => associative(out, &columns, format),
+        false => arrays(out, &columns, format),
+    }
+}
+
+fn needs_blob_array(column: &str) -> SqlError {
+    SqlError {
+        code: SQLITE_MISMATCH,
+        message: format!(
+            "the column {column:?} has a BLOB that isn't valid UTF-8, so it can't be returned as a \
+             string; add the parameter blob_array to the URL, or select hex() of the value"
+        ),
+    }
+}
+
+fn arrays(out: &mut Vec<u8>, columns: &Columns<'_>, format: Format) {
+    let rows = columns.rows;
     out.push(b'{');
     if !rows.columns.is_empty() {
         name(out, b"\"columns\":");
@@ -184,8 +218,8 @@ fn rows(out: &mut Vec<u8>, rows: &Rows, format: Format) {
 
 /// Renders rows as objects with keys in byte order. If several columns have the same name, the last
 /// one wins.
-fn associative(out: &mut Vec<u8>, rows: &Rows, format: Format) {
-    let columns = Columns::of(rows);
+fn associative(out: &mut Vec<u8>, columns: &Columns<'_>, format: Format) {
+    let rows = columns.rows;
     let order: BTreeMap<String, usize> = (0..rows.columns.len())
         .map(|at| (columns.qualified(at), at))
         .collect();
@@ -238,6 +272,16 @@ impl<'a> Columns<'a> {
             .map(|at| Kind::of(columns.declared(at)))
             .collect();
         columns
+    }
+
+    /// Returns a column whose BLOBs are rendered as strings, and that has one which isn't UTF-8.
+    fn find_binary_in_text(&self) -> Option<usize> {
+        let is_binary = |(value, kind): (&Value, &Kind)| match (value, kind) {
+            (Value::Blob(bytes), Kind::Text) => str::from_utf8(bytes).is_err(),
+            _ => false,
+        };
+        let mut rows = self.rows.values.iter();
+        rows.find_map(|row| row.iter().zip(&self.kinds).position(is_binary))
     }
 
     fn declared(&self, at: usize) -> &'a str {

@@ -146,7 +146,11 @@ async fn run(
         texts().all(|sql| sqlrep_hrana::statements(sql).nth(1).is_none() && !uses_fail(sql));
     let database = router.database(call).await?;
     let reply = database.run(session, request).await?;
-    let (format, took) = (statements::format(call, true), started.elapsed());
+    let format = render::Format {
+        may_have_written: true,
+        ..statements::format(call, true)
+    };
+    let took = started.elapsed();
     let envelope = render::Envelope {
         took: format.timings.then_some(took),
         ..render::Envelope::default()

@@ -249,6 +249,7 @@ pub(crate) fn format(call: &Call<'_>, read: bool) -> Format {
         timings: params.has("timings"),
         codes: params.has("codes"),
         read,
+        may_have_written: !read,
     }
 }
 

@@ -262,3 +262,17 @@ async fn a_statement_that_may_have_kept_changes_is_not_reported_as_failed() {
         assert_eq!(response.header("x-sqlrep-outcome"), outcome, "{sql}");
     }
 }
+
+#[tokio::test]
+async fn a_statement_that_may_have_written_keeps_its_blobs() {
+    let outcomes = vec![rows(&["c:"], vec![vec![Value::Blob(vec![255])]])];
+    let mock = Mock {
+        session: Ok(Reply { outcomes }),
+        ..Mock::new()
+    };
+    let response = mock.serve().post(&path("/statements"), r#"["x"]"#).await;
+    assert_eq!(
+        response.body,
+        r#"{"results":[{"columns":["c"],"types":["blob"],"values":[[[255]]]}]}"#
+    );
+}

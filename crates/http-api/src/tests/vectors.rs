@@ -267,6 +267,42 @@ async fn blob_array_returns_the_bytes_of_a_blob_in_any_column() {
     }
 }
 
+/// Returns a result whose second row has a BLOB that no string can hold.
+fn binary_rows(declared: &str) -> Outcome {
+    let row = |bytes: &[u8]| vec![Value::Integer(1), Value::Blob(bytes.to_vec())];
+    let columns = ["id:integer", &format!("c:{declared}")];
+    rows(&columns, vec![row(b"a"), row(&[0x89, 0xff])])
+}
+
+#[tokio::test]
+async fn a_query_fails_instead_of_damaging_a_blob() {
+    for declared in ["", "text", "json", "varchar(9)"] {
+        let api = Mock::reading(vec![binary_rows(declared), fiona()]).serve();
+        for path in ["/db/query?codes", "/db/query?codes&associative"] {
+            let body = api.post(path, r#"["x", "y"]"#).await.body;
+            let json: serde_json::Value = serde_json::from_str(&body).unwrap();
+            let error = json["results"][0]["error"].as_str().expect(&body);
+            assert!(error.contains("\"c\"") && error.contains("blob_array"));
+            assert_eq!(json["results"][0]["code"], 20);
+            assert!(body.contains("fiona"), "{body}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_returns_the_bytes_of_a_blob_that_no_string_can_hold() {
+    let mock = Mock {
+        write: Ok(response_with(vec![binary_rows("")])),
+        ..Mock::new()
+    };
+    let response = mock.serve().post("/db/execute", r#"["x"]"#).await;
+    assert_eq!(response.header("x-sqlrep-outcome"), Some("committed"));
+    assert_eq!(
+        response.body,
+        r#"{"results":[{"columns":["id","c"],"types":["integer","blob"],"values":[[1,[97]],[1,[137,255]]]}]}"#
+    );
+}
+
 #[tokio::test]
 async fn sql_text_is_split_into_statements() {
     let api = Mock::new().serve();
