@@ -66,7 +66,8 @@ fn new_violations_fail_a_migration_or_cause_a_warning() {
     assert_eq!(sum(node, "a"), 3);
 
     succeed(node, &["settings", "foreign_keys=false"]);
-    let run = command(node, &migrate, "");
+    fail(node, &migrate, orphan);
+    let run = command(node, &[&migrate[..], &["--foreign-keys=off"]].concat(), "");
     assert!(
         run.err.starts_with("warning: ") && run.err.contains(orphan),
         "{run:?}"

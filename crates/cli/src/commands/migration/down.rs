@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 const UP: [&str; 2] = ["up", "ups"];
 const DOWN: [&str; 2] = ["down", "downs"];
-const UNDOING: [&str; 5] = ["down", "downgrade", "undo", "revert", "rollback"];
+pub(super) const UNDOING: [&str; 5] = ["down", "downgrade", "undo", "revert", "rollback"];
 
 /// The other words of known markers.
 const FILLERS: [&str; 10] = [

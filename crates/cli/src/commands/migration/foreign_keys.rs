@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 pub(super) enum Check {
     /// SQLite enforces the keys, or no statement can violate them.
     Needless,
-    /// The keys were off anyway.
+    /// The script or `--foreign-keys` has turned the keys off.
     Warn,
-    /// This command has turned the keys off.
+    /// The keys are off for a statement that hasn't asked for that.
     Fail,
 }
 
@@ -140,10 +140,22 @@ impl ForeignKeys {
     pub(super) fn check(&self, enforces: bool) -> Check {
         if self.setting().unwrap_or(enforces) {
             Check::Needless
-        } else if self.chosen.is_none() && self.risks.iter().any(|it| it.unwrap_or(enforces)) {
+        } else if self.chosen.is_none() && self.risks.iter().any(|it| *it != Some(false)) {
             Check::Fail
         } else {
             Check::Warn
+        }
+    }
+
+    /// Returns why a script has failed [`Check::Fail`], and how to correct it.
+    pub(super) const fn advice(&self) -> &'static str {
+        if self.needs_off {
+            "All of it runs with foreign keys off, so nothing cascades; check that each parent \
+             table keeps its name and its rows, and rebuild tables and change rows in separate \
+             migrations"
+        } else {
+            "The cluster has foreign keys off, so nothing cascades; begin the script with PRAGMA \
+             foreign_keys=ON to enforce them"
         }
     }
 }

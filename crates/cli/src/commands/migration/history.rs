@@ -34,11 +34,13 @@ impl History {
     ) -> Result<Self, String> {
         let (mut names, mut scripts) = (Vec::new(), Vec::new());
         let mut rebuilds = Rebuilds::default();
-        for layout::Entry { name, script, .. } in layout::list(directory)? {
-            let file = std::fs::read(script).map_err(|error| format!("{name}: {error}"))?;
+        for entry in layout::list(directory)? {
+            let name = &entry.name;
+            let file = std::fs::read(&entry.script).map_err(|error| format!("{name}: {error}"))?;
             let migration = steps::read(&file, None, keys, &mut rebuilds);
+            let migration = entry.reject_undo_file().and(migration);
             scripts.push(migration.map_err(|why| format!("{name}: {why}")));
-            names.push(name);
+            names.push(entry.name);
         }
         let baseline = baseline.map(|it| find_baseline(&names, it)).transpose()?;
         Ok(Self {

@@ -3,7 +3,9 @@
 //! Anything that might be a migration but doesn't fit the layout is an error, because both running
 //! and skipping it could be wrong.
 
+use super::down::UNDOING;
 use serde::Deserialize;
+use sqlrep_access::decode_text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -40,6 +42,25 @@ pub(super) struct Entry {
     pub(super) name: String,
     pub(super) script: PathBuf,
     layout: Layout,
+    /// Whether a journal says that this is a migration.
+    is_listed: bool,
+}
+
+impl Entry {
+    /// Rejects a name such as `2_users.undo.sql` or `2_users_down.sql`. An earlier word, as in
+    /// `3_revert_prices.sql`, describes a migration.
+    pub(super) fn reject_undo_file(&self) -> Result<(), String> {
+        let lower = self.name.to_ascii_lowercase();
+        let stem = lower.strip_suffix(".sql").unwrap_or_default();
+        let mut words = stem.rsplit(|it: char| !it.is_alphabetic());
+        match words.find(|word| !word.is_empty()) {
+            Some(last) if UNDOING.contains(&last) && !self.is_listed => Err(format!(
+                "this file may undo a migration; if it does, end its name in .down.sql, and if it \
+                 should run, end its name in another word than {last:?}"
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -77,7 +98,14 @@ pub(super) fn list(directory: &Path) -> Result<Vec<Entry>, String> {
             first.name, other.name
         ));
     }
-    match std::fs::read_to_string(directory.join(JOURNAL)) {
+    if let Some(script) = skipped_script(directory)? {
+        return Err(format!(
+            "{} wouldn't run; if it is a migration, move it next to the others, and otherwise \
+             move its directory elsewhere",
+            script.display()
+        ));
+    }
+    match std::fs::read(directory.join(JOURNAL)) {
         Ok(journal) => order_by_journal(entries, &journal),
         Err(error) if error.kind() == ErrorKind::NotFound => order_by_number(entries),
         Err(error) => Err(format!("failed to read {JOURNAL}: {error}")),
@@ -108,23 +136,23 @@ pub(super) fn check_timestamps(names: &[String], settled: usize) -> Result<(), S
     Ok(())
 }
 
-/// Returns a script from each subdirectory whose scripts don't run.
-pub(super) fn skipped_scripts(directory: &Path) -> Result<Vec<PathBuf>, String> {
-    let mut skipped = Vec::new();
+fn is_script(name: &str) -> bool {
+    name.to_ascii_lowercase().ends_with(".sql")
+}
+
+/// Returns a script in a subdirectory that isn't a migration.
+fn skipped_script(directory: &Path) -> Result<Option<PathBuf>, String> {
+    let mut others = Vec::new();
     for name in names(directory)? {
         let path = directory.join(name);
-        if !path.is_dir() {
-            continue;
-        }
         if path.join(NESTED).exists() {
-            for name in names(&path)? {
-                skipped.extend(first_script(&path.join(name))?);
-            }
+            others.extend(names(&path)?.iter().map(|name| path.join(name)));
         } else {
-            skipped.extend(first_script(&path)?);
+            others.push(path);
         }
     }
-    Ok(skipped)
+    let found = others.iter().find_map(|it| first_script(it).transpose());
+    found.transpose()
 }
 
 /// Searches a directory. Links in it aren't followed, because they can form a cycle.
@@ -134,7 +162,7 @@ fn first_script(directory: &Path) -> Result<Option<PathBuf>, String> {
     }
     for name in names(directory)? {
         let path = directory.join(&name);
-        if name.to_ascii_lowercase().ends_with(".sql") {
+        if is_script(&name) {
             return Ok(Some(path));
         }
         if !path.is_symlink()
@@ -164,7 +192,7 @@ fn names(directory: &Path) -> Result<BTreeSet<String>, String> {
 fn classify(directory: &Path, name: String) -> Result<Option<Entry>, String> {
     let (path, lower) = (directory.join(&name), name.to_ascii_lowercase());
     let (layout, script) = if path.join(NESTED).exists() {
-        let is_other = |it: &String| it.ends_with(".sql") && it != NESTED && it != "down.sql";
+        let is_other = |it: &String| is_script(it) && it != NESTED && it != "down.sql";
         if let Some(other) = names(&path)?.into_iter().find(is_other) {
             return Err(format!(
                 "{name}/{other} wouldn't run; merge it into {NESTED}"
@@ -173,7 +201,7 @@ fn classify(directory: &Path, name: String) -> Result<Option<Entry>, String> {
         (Layout::Nested, path.join(NESTED))
     } else if lower.ends_with(".up.sql") {
         (Layout::UpAndDown, path)
-    } else if lower.ends_with(".sql") {
+    } else if is_script(&name) {
         (Layout::Plain, path)
     } else if position(&name).is_some() {
         return Err(format!(
@@ -186,6 +214,7 @@ fn classify(directory: &Path, name: String) -> Result<Option<Entry>, String> {
         name,
         script,
         layout,
+        is_listed: false,
     }))
 }
 
@@ -208,9 +237,10 @@ fn order_by_number(mut entries: Vec<Entry>) -> Result<Vec<Entry>, String> {
     }
 }
 
-fn order_by_journal(entries: Vec<Entry>, journal: &str) -> Result<Vec<Entry>, String> {
-    let journal: Journal = serde_json::from_str(journal.trim_start_matches('\u{feff}'))
-        .map_err(|error| format!("invalid {JOURNAL}: {error}"))?;
+fn order_by_journal(entries: Vec<Entry>, file: &[u8]) -> Result<Vec<Entry>, String> {
+    let text = decode_text(file).map_err(|_| format!("{JOURNAL} isn't valid UTF-8 or UTF-16"))?;
+    let journal: Journal =
+        serde_json::from_str(&text).map_err(|error| format!("invalid {JOURNAL}: {error}"))?;
     let mut entries = BTreeMap::from_iter(entries.into_iter().map(|it| (it.name.clone(), it)));
     let mut ordered = Vec::new();
     for JournalEntry { tag } in journal.entries {
@@ -218,7 +248,10 @@ fn order_by_journal(entries: Vec<Entry>, journal: &str) -> Result<Vec<Entry>, St
         let Some(entry) = entries.remove(&name) else {
             return Err(format!("{name} is missing, or {JOURNAL} lists it twice"));
         };
-        ordered.push(entry);
+        ordered.push(Entry {
+            is_listed: true,
+            ..entry
+        });
     }
     match entries.keys().next() {
         Some(name) => Err(format!(

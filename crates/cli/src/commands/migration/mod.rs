@@ -29,7 +29,7 @@ use crate::output::terminal;
 use clap::{Args, ValueEnum};
 use database::{Remote, Retries};
 use history::History;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use version::Versioned;
 
 /// Flags of `sqlrep db migrate`.
@@ -124,7 +124,6 @@ fn read(arguments: &MigrateArguments) -> Result<Source, String> {
         arguments.from_version,
     ) {
         (true, None, None) => {
-            warn_about_skipped_scripts(path);
             History::read(path, arguments.baseline.as_deref(), keys).map(Source::Directory)
         }
         (true, ..) => Err("a directory takes neither --to-version nor --from-version".to_owned()),
@@ -138,22 +137,5 @@ fn read(arguments: &MigrateArguments) -> Result<Source, String> {
             let file = std::fs::read(path).map_err(|error| error.to_string())?;
             Versioned::read(&file, from.unwrap_or(to - 1), to, keys).map(Source::Script)
         }
-    }
-}
-
-fn warn_about_skipped_scripts(directory: &Path) {
-    let describe = |script: &PathBuf| {
-        format!(
-            "{} doesn't run, nor does any other script in its directory; if it is a migration, \
-             move it next to the others",
-            script.display()
-        )
-    };
-    let warnings = match layout::skipped_scripts(directory) {
-        Ok(scripts) => scripts.iter().map(describe).collect(),
-        Err(why) => vec![why],
-    };
-    for warning in warnings {
-        terminal::note(&format!("warning: {warning}\n"));
     }
 }

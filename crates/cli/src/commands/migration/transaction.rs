@@ -72,10 +72,10 @@ impl Transaction<'_> {
         let new = Violations::read(database)?.query_for_new(&keys);
         match self.attempt(database, Some(&new))? {
             Outcome::Violated(new) => Err(format!(
-                "{VIOLATED}: the script would leave {}. All of it runs with foreign keys off, so \
-                 nothing cascades; check that each parent table keeps its name and its rows, and \
-                 rebuild tables and change rows in separate migrations",
-                violations::describe(&new)?.unwrap_or_default()
+                "{VIOLATED}: the script would leave {}. {}. To accept such rows, pass \
+                 --foreign-keys=off",
+                violations::describe(&new)?.unwrap_or_default(),
+                self.migration.foreign_keys.advice()
             )),
             outcome => Ok(outcome.is_committed()),
         }

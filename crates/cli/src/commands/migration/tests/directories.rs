@@ -2,7 +2,6 @@
 
 use super::{Local, assert_fails};
 use crate::commands::migration::history::History;
-use crate::commands::migration::layout::skipped_scripts;
 use tempfile::TempDir;
 
 const LOG: &str = "SELECT group_concat(name, ' ') FROM log";
@@ -45,7 +44,12 @@ fn run(database: &Local, files: &TempDir, baseline: Option<&str>) -> Result<Stri
 #[test]
 fn each_layout_runs_in_order_and_once_even_if_responses_are_lost() {
     for (scripts, others) in [
-        ("0001_it's.sql 0002_b.SQL", "README.md embed.go old/1_x.sql"),
+        (
+            "0001_it's.sql 0002_b.SQL",
+            "README.md embed.go old/1_x.down.sql .git/1.sql",
+        ),
+        ("1_revert_prices.sql 2_countdown.sql", "README.md"),
+        ("1_thumbs_down.up.sql", "1_thumbs_down.down.sql"),
         (
             "2_a.sql 2a_a.sql 10.sql",
             "2_a.sql~ ._2_a.sql #2_a.sql# 10.sql.orig",
@@ -86,6 +90,9 @@ fn an_unknown_layout_is_rejected() {
         ("1_a.sql 2_b.sql.txt", "has a number"),
         ("1_a/up.sql", "1_a has a number"),
         ("1_a/migration.sql 1_a/data.sql", "wouldn't run"),
+        ("1_a/migration.sql 1_a/data.SQL", "data.SQL wouldn't run"),
+        ("1_a/migration.sql 1_a/seeds/x.sql", "x.sql wouldn't run"),
+        ("1_a.sql billing/v1/2_b.sql", "v1/2_b.sql wouldn't run"),
         ("1_a.up.sql 2_b.sql", "different layouts"),
         ("meta/_journal.json 1_a.sql", "1_b.sql is missing"),
         (
@@ -199,13 +206,33 @@ fn pending_timestamps_whose_two_orders_differ_are_rejected() {
 }
 
 #[test]
-fn scripts_in_other_subdirectories_are_reported() {
-    let files = directory(
-        "1_a/migration.sql 1_a/down.sql 1_a/seeds/x.sql billing/v1/2_b.sql billing/v1/3_c.sql \
-         meta/1_snapshot.json old/1_a.down.sql .git/1.sql",
-    );
-    let expected = ["1_a/seeds/x.sql", "billing/v1/2_b.sql"].map(|it| files.path().join(it));
-    assert_eq!(skipped_scripts(files.path()).unwrap(), expected);
+fn an_undo_file_is_rejected_unless_it_has_been_applied() {
+    for undo in [
+        "2_a.undo.sql",
+        "2_a.ROLLBACK.sql",
+        "2.revert.sql",
+        "2_a_down.sql",
+        "2-a-downgrade.sql",
+    ] {
+        let files = &directory(&format!("1_a.sql {undo} 3_b.sql"));
+        let empty = &Local::new(false, "");
+        let error = format!("{undo}: this file may undo");
+        assert_fails(run(empty, files, None), &error);
+        assert_eq!(empty.value("PRAGMA schema_version"), 0);
+        let used = &Local::new(false, "CREATE TABLE log(name)");
+        run(used, files, Some("2")).unwrap();
+        assert_eq!(used.value(LOG), "3_b.sql");
+    }
+}
+
+#[test]
+fn a_journal_in_utf16_decides_what_is_a_migration() {
+    let files = &directory("1_add_undo.sql meta/_journal.json");
+    let journal = "\u{feff}{\"entries\": [{\"tag\": \"1_add_undo\"}]}";
+    let wide = Vec::from_iter(journal.encode_utf16().flat_map(u16::to_le_bytes));
+    std::fs::write(files.path().join("meta/_journal.json"), wide).unwrap();
+    let done = run(&Local::new(false, ""), files, None);
+    assert_eq!(done.unwrap(), "applied 1_add_undo.sql");
 }
 
 const FAMILY: &str = "CREATE TABLE p(id PRIMARY KEY); INSERT INTO p VALUES (1);
@@ -304,4 +331,16 @@ fn rows_that_were_never_saved_may_be_inserted_after_a_rebuild() {
         run(database, files, None).unwrap();
         assert_eq!(database.value("SELECT count(*) FROM c"), 2, "{before}");
     }
+}
+
+#[test]
+fn a_delete_that_relies_on_a_cascade_leaves_no_orphans() {
+    let (database, delete) = (&Local::new(false, ""), "DELETE FROM p");
+    let rows = "SELECT (SELECT count(*) FROM p) + count(*) FROM c";
+    let result = run(database, &numbered(&[FAMILY, delete]), None);
+    assert_fails(result, "begin the script with PRAGMA foreign_keys=ON");
+    assert_eq!(database.value(rows), 2);
+    let delete = format!("PRAGMA foreign_keys=ON; {delete}");
+    run(database, &numbered(&[FAMILY, &delete]), None).unwrap();
+    assert_eq!(database.value(rows), 0);
 }

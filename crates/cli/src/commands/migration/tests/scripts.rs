@@ -90,12 +90,12 @@ fn a_rebuild_keeps_the_rows_that_refer_to_the_table() {
 }
 
 #[test]
-fn violations_fail_a_script_only_if_the_command_has_turned_the_keys_off() {
+fn violations_fail_a_script_unless_it_has_turned_the_keys_off() {
     let (delete, index) = ("DELETE FROM p;", "CREATE INDEX i ON c(p)");
     for (script, expected) in [
-        (delete.to_owned(), ["passes", "warns"]),
-        (format!("{UNRELATED}{delete}"), ["fails", "warns"]),
-        (format!("{delete}{OFF}{index}"), ["fails", "warns"]),
+        (delete.to_owned(), ["passes", "fails"]),
+        (format!("{UNRELATED}{delete}"), ["fails"; 2]),
+        (format!("{delete}{OFF}{index}"), ["fails"; 2]),
         (format!("{OFF}{UNRELATED}{delete}{ON}{index}"), ["warns"; 2]),
         (
             format!("{ON} DROP TABLE p; CREATE TABLE p(id PRIMARY KEY)"),
@@ -144,8 +144,8 @@ fn only_new_violations_count() {
         ("UPDATE c SET p = 8 WHERE p = 9", true),
         ("UPDATE [it's \"w\"] SET x = 2", true),
     ] {
-        let script = format!("{UNRELATED}{change}");
-        let found = [true, false].map(|enforces| verdict(&Local::new(enforces, &schema), &script));
+        let scripts = ["", OFF].map(|pragma| format!("{pragma}{UNRELATED}{change}"));
+        let found = scripts.map(|script| verdict(&Local::new(false, &schema), &script));
         let expected = if is_new {
             ["fails", "warns"]
         } else {
