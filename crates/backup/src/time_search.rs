@@ -4,7 +4,7 @@ use crate::clock_steps::{ClockStep, format_time};
 use crate::error::BackupError;
 use crate::headers::listed_header;
 use crate::store::listing::is_snapshot;
-use crate::store::{Level, Store, StoredFile};
+use crate::store::{Level, MANIFEST_PATH, Store, StoredFile};
 
 /// Returns the files up to the newest one whose header has a time before `unix_ms`. Fails if a
 /// wrong clock has made that time ambiguous.
@@ -50,8 +50,13 @@ pub(crate) async fn files_before(
 
 /// Returns the option that selects the state at the end of `file`, and its time.
 pub(crate) async fn describe(store: &dyn Store, file: StoredFile) -> Result<String, BackupError> {
-    let time = format_time(listed_header(store, &file).await?.unix_ms);
-    Ok(format!("--txid {} ({time})", file.id.max))
+    let unix_ms = listed_header(store, &file).await?.unix_ms;
+    // `--txid` counts the transactions of a database, so only a time selects one of the manifest.
+    if store.name().ends_with(MANIFEST_PATH) {
+        let just_after = format_time(unix_ms.saturating_add(1));
+        return Ok(format!("--timestamp {just_after}"));
+    }
+    Ok(format!("--txid {} ({})", file.id.max, format_time(unix_ms)))
 }
 
 /// Returns the files of one period that are older than `unix_ms`, by a search of each level. It

@@ -6,13 +6,13 @@
 
 use super::manifest::{Listed, Manifest};
 use super::manifest_file::{ManifestFile, PAGE_BYTES, download, invalid};
-use super::paths::{MANIFEST_PATH, below};
+use super::paths::below;
 use super::{Requirement, resume};
 use crate::error::BackupError;
 use crate::origin::Origin;
 use crate::plan::{Goal, Plan};
 use crate::stamp::Stamp;
-use crate::store::Store;
+use crate::store::{MANIFEST_PATH, Store};
 use crate::writer::{PageSource, Writer};
 use futures_util::TryFutureExt;
 use sqlrep_env::{Clock, DatabaseId, Lock};

@@ -3,13 +3,11 @@
 use crate::error::BackupError;
 use crate::owner::Provenance;
 use crate::stamp::Stamp;
-use crate::store::Store;
 use crate::store::listing::list_uploads;
+use crate::store::{MANIFEST_PATH, Store};
 use sqlrep_env::DatabaseId;
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
-
-pub(super) const MANIFEST_PATH: &str = "dbs/catalog";
 
 /// Returns the path of a named database's backup, relative to the destination.
 #[must_use]

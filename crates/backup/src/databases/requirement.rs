@@ -9,11 +9,11 @@
 //! {"cluster":"00000000000000ab","index":42,"owners":[],"txid":7}
 //! ```
 
-use super::paths::{MANIFEST_PATH, manifest_stamp};
+use super::paths::manifest_stamp;
 use crate::error::BackupError;
 use crate::owner::Owner;
 use crate::plan::REQUIREMENT_NOTE;
-use crate::store::Store;
+use crate::store::{MANIFEST_PATH, Store};
 use serde_json::{Value, json};
 use sqlrep_ltx::Txid;
 

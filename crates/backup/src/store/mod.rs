@@ -33,6 +33,9 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The place of the manifest of the named databases, below the root of a destination.
+pub(crate) const MANIFEST_PATH: &str = "dbs/catalog";
+
 /// The files of several backups, by their names.
 pub(crate) type Listings = BTreeMap<String, Vec<StoredFile>>;
 

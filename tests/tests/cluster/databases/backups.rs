@@ -125,6 +125,9 @@ fn a_database_can_be_rewound_to_the_time_when_it_was_empty() {
     };
     let words = ["rewind", "--database=a", "--yes", "--to", &before_creation];
     fail(node, &words, "nothing from before that time");
+    // The list of databases has transactions too, but --txid doesn't select those.
+    let words = ["rewind", "--database=a", "--yes", "--to=1h ago"];
+    fail(node, &words, "its oldest state is --timestamp 2");
     for name in ["a", "unused"] {
         let done = rewind(name, "--to", &time);
         assert!(done.contains("its empty state"), "{done}");
