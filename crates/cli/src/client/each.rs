@@ -49,6 +49,20 @@ pub(crate) struct Selection {
     is_interrupted: Arc<AtomicBool>,
 }
 
+/// Returns the names of the databases that the user can reach.
+pub(crate) fn list_databases(client: &Client) -> Result<Vec<String>, String> {
+    let list = client.limited().json("/v1/databases");
+    let mut list = list.map_err(|error| match error {
+        ClientError::Rejected(why) if why.starts_with("404") => {
+            "the node's release doesn't support --each".to_owned()
+        }
+        error => error.to_string(),
+    })?;
+    let names = list.get_mut("names").map(Value::take).unwrap_or_default();
+    serde_json::from_value(names)
+        .map_err(|error| ClientError::Malformed(error.to_string()).to_string())
+}
+
 impl Each {
     pub(crate) const fn is_given(&self) -> bool {
         !self.patterns.is_empty()
@@ -56,19 +70,7 @@ impl Each {
 
     /// Asks the node for the names. A pattern that matches none of them is probably a typo.
     pub(crate) fn select(&self, client: Client) -> Result<Selection, String> {
-        let mut list = client
-            .limited()
-            .json("/v1/databases")
-            .map_err(|error| match error {
-                ClientError::Rejected(why) if why.starts_with("404") => {
-                    "the node's release doesn't support --each".to_owned()
-                }
-                error => error.to_string(),
-            })?;
-        let names =
-            serde_json::from_value(list.get_mut("names").map(Value::take).unwrap_or_default());
-        let mut names: Vec<String> =
-            names.map_err(|error| ClientError::Malformed(error.to_string()).to_string())?;
+        let mut names = list_databases(&client)?;
         // Every cluster has the default database, even if this user can't see it.
         let except = self
             .except

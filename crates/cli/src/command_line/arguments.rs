@@ -108,7 +108,7 @@ pub(crate) enum Command {
     /// This changes no cluster. Use `sqlrep rewind` for a running cluster, and `sqlrep node
     /// --restore-from` for a new one.
     Restore(RestoreArguments),
-    /// Return a running cluster to an earlier state from its continuous backup
+    /// Return a database to an earlier state from the continuous backup
     Rewind(crate::commands::backups::RewindArguments),
     /// List the files of a continuous backup
     #[command(visible_alias = "ltx")]

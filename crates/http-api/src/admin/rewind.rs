@@ -26,6 +26,8 @@ pub(crate) async fn handle(
     let rewound = router.selected(call).await?.admin.rewind(options).await?;
     let time = Timestamp::from_millisecond(rewound.unix_ms).ok();
     let mut result = json!({
+        // A client with a token for one database needn't name it.
+        "database": call.database,
         "txid": format!("{:016x}", rewound.txid),
         "timestamp": time.filter(|_| rewound.txid > 0).map(|time| format!("{time:.3}")),
     });

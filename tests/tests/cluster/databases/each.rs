@@ -152,6 +152,40 @@ fn databases_are_exported_and_rewound() {
 }
 
 #[test]
+fn a_rewind_names_the_databases_that_it_leaves_alone_or_returns_all() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start(&[&format!("--backup={}", directory.path().display())]);
+    let node = &cluster.nodes[0];
+    write(node, "default", "CREATE TABLE t AS SELECT 5 AS x");
+    for sql in ["CREATE TABLE u (y)", "CREATE TABLE v (y)"] {
+        write_with(node, "other", "durable=backup", sql);
+    }
+    let to = format!("--to={}", jiff::Timestamp::now());
+    let rewind = |flags: &[&str]| command(node, &[&["rewind", &to, "--yes"], flags].concat(), "");
+    let all = || ["default", "t1", "other", "new"].map(|name| sum(node, name));
+    create(node, "new", 6);
+    succeed(node, &["shell", "--each=*", "-cUPDATE t SET x = -x"]);
+
+    let run = rewind(&["--each=*"]);
+    assert_eq!((run.code, all()), (Some(1), [-5, -3, -4, -6]), "{run:?}");
+    assert!(run.err.contains("add --except=new"), "{run:?}");
+
+    let run = rewind(&[]);
+    assert_eq!((run.code, all()), (Some(0), [5, -3, -4, -6]), "{run:?}");
+    assert!(run.out.starts_with("The database \"default\""), "{run:?}");
+    let is_named = |name: &str| run.err.contains(&format!("{name:?}"));
+    assert_eq!(["default", "t1", "new"].map(is_named), [false, true, true]);
+
+    let run = rewind(&["--database=t1"]);
+    let is_named = |name: &str| run.err.contains(&format!("{name:?}"));
+    assert_eq!(["default", "t1", "new"].map(is_named), [true, false, true]);
+
+    let run = rewind(&["--each=*", "--except=new"]);
+    assert_eq!((run.code, all()), (Some(0), [5, 3, 4, -6]), "{run:?}");
+    assert!(run.err.contains("alone: \"new\";"), "{run:?}");
+}
+
+#[test]
 fn an_interrupted_rewind_prints_how_to_undo_each_database_that_it_changed() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = start(&[&format!("--backup={}", directory.path().display())]);

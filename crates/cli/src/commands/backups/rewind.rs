@@ -1,9 +1,9 @@
-//! `sqlrep rewind`: returns a running cluster to an earlier state of its continuous backup. The
+//! `sqlrep rewind`: returns databases of a running cluster to an earlier state of their backup. The
 //! node does the work, because it has the destination, the credentials and the key.
 
 use super::arguments::txid;
 use super::time::parse_time;
-use crate::client::each::{Done, Each, exit_code};
+use crate::client::each::{Done, Each, Selection, exit_code, list_databases};
 use crate::client::remote::DatabaseAddress;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
@@ -13,10 +13,15 @@ use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use sqlrep_backup::Txid;
+use sqlrep_service::catalog::DEFAULT_DATABASE;
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
 /// The transaction that stands for the state of a named database before its first write.
 const EMPTY: &str = "0000000000000000";
+
+/// Maximum number of databases that a note names. A cluster can have thousands.
+const NAMES_MAX: usize = 10;
 
 fn txid_or_empty(text: &str) -> Result<Txid, String> {
     match text {
@@ -65,30 +70,30 @@ pub(crate) fn run(arguments: &RewindArguments) -> Exit {
     }
     match arguments.node.client() {
         Ok(client) if arguments.each.is_given() => {
-            exit_code(rewind_each(client.unlimited(), arguments))
+            exit_code(rewind_each(&client.unlimited(), arguments))
         }
         Ok(client) => terminal::print_result(rewind(&client.unlimited(), arguments)),
         Err(exit) => exit,
     }
 }
 
-fn rewind_each(client: Client, arguments: &RewindArguments) -> Result<(), String> {
-    let (target, time) = (
-        client.target().clone(),
-        arguments.to.ok_or("--each needs --to")?,
-    );
-    let selection = arguments.each.select(client)?;
+fn rewind_each(client: &Client, arguments: &RewindArguments) -> Result<(), String> {
+    let time = arguments.to.ok_or("--each needs --to")?;
+    let selection = arguments.each.select(client.clone())?;
+    let plans = plan_each(&selection, arguments)?;
+    note_left_alone(client, |name| plans.contains_key(name));
     if !arguments.yes {
         confirm(&format!(
-            "This returns {} databases at {target} to their states before {time:.3}, and discards \
-             all later writes.",
-            selection.names.len()
+            "This returns {} databases at {} to their states before {time:.3}, and discards \
+             their later writes.",
+            plans.len(),
+            client.target()
         ))?;
     }
     let listening = selection.finish_on_signal();
     listening.map_err(|error| format!("failed to handle Ctrl-C: {error}"))?;
     selection.run_and_print(arguments.json, |client, name| {
-        let (txid, state) = plan(client, arguments, &format!("{name}: "))?;
+        let Plan { txid, state, .. } = &plans[name];
         let json = send(client, &json!({ "txid": txid, "force": arguments.force }))?;
         let replaced = field(&json, "replaced_txid")?;
         Ok(Done {
@@ -98,12 +103,70 @@ fn rewind_each(client: Client, arguments: &RewindArguments) -> Result<(), String
     })
 }
 
-/// Returns the transaction that the flags select, and its description. Warnings begin with `label`.
-fn plan(
-    client: &Client,
+/// Finds the state of every database before any is changed, so that one that can't return to the
+/// time doesn't leave an application with databases from different times.
+fn plan_each(
+    selection: &Selection,
     arguments: &RewindArguments,
-    label: &str,
-) -> Result<(String, String), String> {
+) -> Result<BTreeMap<String, Plan>, String> {
+    let (mut plans, mut exceptions) = (BTreeMap::new(), Vec::new());
+    let planned = selection.run(
+        |client, name| plan(client, arguments, &format!("{name}: ")),
+        |name, result| {
+            if let Ok(plan) = result {
+                plans.insert(name.to_owned(), plan);
+            } else {
+                exceptions.push(format!("--except={}", terminal::quote_word(name)));
+            }
+            Ok(())
+        },
+    );
+    planned.map_err(|why| {
+        format!(
+            "{why}, so none was rewound; to rewind only the others, add {}",
+            exceptions.join(" ")
+        )
+    })?;
+    Ok(plans)
+}
+
+/// Names the databases that keep their later writes.
+fn note_left_alone(client: &Client, is_rewound: impl Fn(&str) -> bool) {
+    let mut others = match list_databases(client) {
+        Ok(names) => names,
+        // A rewind is urgent, and doesn't depend on this list.
+        Err(why) => {
+            return terminal::note(&format!(
+                "note: any other databases are left alone; failed to list them: {why}\n"
+            ));
+        }
+    };
+    others.retain(|name| !is_rewound(name));
+    if others.is_empty() {
+        return;
+    }
+    let shown = others.iter().take(NAMES_MAX);
+    let mut names = Vec::from_iter(shown.map(|name| format!("{name:?}")));
+    if others.len() > NAMES_MAX {
+        names.push(format!("and {} more", others.len() - NAMES_MAX));
+    }
+    terminal::note(&format!(
+        "note: this leaves other databases alone: {}; --each '*' with --to returns all of them to \
+         one time\n",
+        names.join(", ")
+    ));
+}
+
+/// The state to which one database returns.
+struct Plan {
+    database: String,
+    txid: String,
+    /// A description of the state.
+    state: String,
+}
+
+/// Returns the state that the flags select. Warnings begin with `label`.
+fn plan(client: &Client, arguments: &RewindArguments, label: &str) -> Result<Plan, String> {
     let mut request = match (arguments.to, arguments.txid) {
         (Some(time), _) => json!({ "timestamp": time.to_string() }),
         (None, txid) => json!({ "txid": txid.map(|txid| txid.to_string()) }),
@@ -122,19 +185,28 @@ fn plan(
             field(&plan, "timestamp")?
         ),
     };
-    Ok((txid, state))
+    // A node of 0.1.7 doesn't say which database it has selected.
+    let database = plan["database"].as_str();
+    let database = database.or(arguments.node.database.as_deref());
+    Ok(Plan {
+        database: database.unwrap_or(DEFAULT_DATABASE).to_owned(),
+        txid,
+        state,
+    })
 }
 
 fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String> {
-    let (txid, state) = waiting::show("reading the backup", || plan(client, arguments, ""))?;
-    let target = client.target();
-    let subject = match &arguments.node.database {
-        Some(name) => format!("database {name:?}"),
-        None => "cluster".to_owned(),
-    };
+    let Plan {
+        database,
+        txid,
+        state,
+    } = waiting::show("reading the backup", || plan(client, arguments, ""))?;
+    note_left_alone(client, |name| name == database);
     if !arguments.yes {
         confirm(&format!(
-            "This returns the {subject} at {target} to {state}, and discards all later writes."
+            "This returns the database {database:?} at {} to {state}, and discards its later \
+             writes.",
+            client.target()
         ))?;
     }
     // The transaction selects exactly the confirmed state, even if files were compacted since.
@@ -146,7 +218,7 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
     let mut undo = arguments.node.flags();
     undo.push(format!("--txid {}", field(&done, "replaced_txid")?));
     Ok(format!(
-        "The {subject} was returned to {state}.\n\
+        "The database {database:?} was returned to {state}.\n\
          To undo this: sqlrep rewind {}\n",
         undo.join(" ")
     ))
