@@ -10,13 +10,19 @@
 //! | `vector_input` | rejecting input that sqlite-vec would handle differently on each node |
 //! | `vector_functions` | the `vec_*()` functions |
 //! | `vector_tables` | the `vec0` and `vec_each` modules |
+//! | `vector_arguments` | the arguments and failures of those modules' methods |
+//! | `vector_search` | correcting a search before sqlite-vec runs it |
+//! | `vector_filters` | comparing metadata in a search as a scan does |
 
 mod library;
 mod regexp;
 #[cfg(test)]
 mod tests;
+mod vector_arguments;
+mod vector_filters;
 mod vector_functions;
 mod vector_input;
+mod vector_search;
 mod vector_tables;
 
 use rusqlite::{Connection, Error, Result, ffi};

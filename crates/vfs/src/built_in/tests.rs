@@ -213,3 +213,128 @@ fn a_missing_text_key_does_not_silently_empty_a_search() {
     let existing = "SELECT id FROM v WHERE id IN ('c', 'gone')";
     assert_eq!(search(existing), nearest);
 }
+
+/// The unmodified library writes the rows, as it may have in a file that is loaded.
+#[test]
+fn a_vector_without_a_distance_is_never_found() {
+    let nan = "x'0000c07f0000803f'";
+    for (metric, vector) in [
+        ("cosine", "'[0, 0]'"),
+        ("cosine", "'[1e-30, 0]'"),
+        ("cosine", nan),
+        ("cosine", "x'0000807f0000803f'"),
+        ("l1", nan),
+        ("l2", nan),
+    ] {
+        let mut sqlite = library::open().unwrap();
+        let setup = format!(
+            "CREATE VIRTUAL TABLE v USING vec0(e float[2] distance_metric={metric}, chunk_size=8);
+            INSERT INTO v(rowid, e) VALUES (1, {vector}), (2, '[0, 7]'), (3, '[1, 0]');
+            INSERT INTO v(e) SELECT {vector} FROM v, v AS other"
+        );
+        sqlite.execute_batch(&setup).unwrap();
+        let image = sqlite.serialize(MAIN_DB).unwrap();
+        let mut loaded = guarded();
+        let read = loaded.deserialize_read_exact(MAIN_DB, &image[..], image.len(), true);
+        read.unwrap();
+        for (limit, expected) in [("AND k = 1", "3"), ("ORDER BY distance LIMIT 5", "3,2")] {
+            let search = format!("SELECT rowid FROM v WHERE e MATCH '[1, 0]' {limit}");
+            assert_eq!(keys(&loaded, &search).unwrap(), expected, "{setup}");
+        }
+    }
+}
+
+/// Returns the integers that a query selects, separated by commas.
+fn keys(sqlite: &Connection, sql: &str) -> std::result::Result<String, String> {
+    let text = |value: &Value| match value {
+        Value::Integer(key) => key.to_string(),
+        other => panic!("{other:?}"),
+    };
+    Ok(Vec::from_iter(outcome(sqlite, sql)?.iter().map(text)).join(","))
+}
+
+/// Returns a table in which the distance from zero rises with the key.
+fn with_metadata() -> Connection {
+    let sqlite = guarded();
+    let setup = "CREATE VIRTUAL TABLE v USING vec0(id integer primary key, +note text,
+            shard text partition key, e float[1], flag bool, n int, x double, at text,
+            chunk_size=8);
+        INSERT INTO v (id, shard, e, flag, n, x, at)
+        SELECT column1, 'a', json_array(column1), column1 % 2, column2, column2 / 2.0, column3
+        FROM (VALUES (1, 3, '2024-03-01 10:00'), (2, 0, ''), (3, -3, '2024-03-01 10:00:30'),
+            (4, 4, '2024-03-01'), (5, -4, 'a'), (6, 9223372036854775807, 'A'), (7, 1, 'é'),
+            (8, -9223372036854775808, '2024-03-01 10:00:31'), (9, 2, '3'),
+            (10, 18014398509481984, '2024-03-01 10:00:29.999'), (11, 7, 'a' || char(1)))";
+    sqlite.execute_batch(setup).unwrap();
+    sqlite
+}
+
+fn search_with(sqlite: &Connection, filter: &str, k: u8) -> std::result::Result<String, String> {
+    let sql = format!("SELECT id FROM v WHERE e MATCH '[0]' AND k = {k} AND {filter}");
+    keys(sqlite, &sql)
+}
+
+fn assert_rows_of_a_scan(sqlite: &Connection, filter: &str) {
+    for k in [1, 3, 20] {
+        let scan = format!("SELECT id FROM v WHERE {filter} ORDER BY id LIMIT {k}");
+        let expected = keys(sqlite, &scan).unwrap();
+        assert_eq!(search_with(sqlite, filter, k), Ok(expected), "{filter}");
+    }
+}
+
+#[test]
+fn a_filter_on_metadata_selects_the_rows_of_a_scan() {
+    let numbers = "NULL|0|1|2|3|3.0|3.5|-3.5|0.5|-0.5|4294967296|1e19|-1e19|9e999|\
+        9223372036854775808.0|-9223372036854775808.0";
+    let texts = "NULL|''|'a'|concat('a', char(1))|'b'|'é'|'2024-03-01'|'2024-03-01 1'|\
+        '2024-03-01 10:00'|'2024-03-01 10:00:30'|'2024-03-01 10:00:30.5'";
+    let all = ["=", "!=", "<", "<=", ">", ">="];
+    let sqlite = with_metadata();
+    for (column, operators, operands) in [
+        ("flag", &all[..2], numbers),
+        ("n", &all[..], numbers),
+        ("x", &all[..], numbers),
+        ("at", &all[..], texts),
+    ] {
+        for operand in operands.split('|') {
+            for operator in operators {
+                assert_rows_of_a_scan(&sqlite, &format!("{column} {operator} {operand}"));
+            }
+        }
+    }
+    for filter in [
+        "n IN (4, 7.0, -3)",
+        "at IN ('a', '2024-03-01 10:00:30')",
+        "n BETWEEN 0.5 AND 3.5 AND at >= '2024-03-01 10:00:30' AND flag != 2 AND shard = 'a'",
+    ] {
+        assert_rows_of_a_scan(&sqlite, filter);
+    }
+}
+
+#[test]
+fn a_filter_that_a_search_cannot_apply_is_rejected_and_works_in_a_subquery() {
+    let sqlite = with_metadata();
+    let twelve = "UPDATE v SET at = 'twelve bytes' WHERE id = 9";
+    sqlite.execute_batch(twelve).unwrap();
+    for (filter, cause) in [
+        ("at > 'b'", "exactly 12 bytes"),
+        ("at = 'a' COLLATE NOCASE", "collation NOCASE"),
+        ("shard = 'A' COLLATE NOCASE", "collation NOCASE"),
+        ("at = 'a' || char(0)", "NUL"),
+        ("at = 3", "CAST"),
+        ("at = x'61'", "CAST"),
+        ("n = '3'", "CAST"),
+        ("flag = 'true'", "CAST"),
+        ("n IN ('abc', 4)", "CAST"),
+        ("n IN (NULL, 4)", "IN list"),
+        ("n IN (3.5, 4)", "IN list"),
+        ("at IN (NULL, 'a')", "IN list"),
+        ("x = 9007199254740993", "no float equals"),
+    ] {
+        let error = search_with(&sqlite, filter, 3).unwrap_err();
+        assert!(error.contains(cause), "{filter}: {error}");
+        assert_rows_of_a_scan(&sqlite, &format!("id IN (SELECT id FROM v WHERE {filter})"));
+    }
+    let found = search_with(&sqlite, "id IN (5, 6, 7) AND at != 'a' COLLATE NOCASE", 3);
+    assert_eq!(found.unwrap(), "7");
+}

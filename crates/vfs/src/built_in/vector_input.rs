@@ -26,7 +26,7 @@ pub(super) fn check_vector(value: ValueRef<'_>) -> Result<(), String> {
     }
 }
 
-/// Checks a vector of floats that a table will store. A row with NaN can win every search.
+/// Checks a vector of floats that a table will store. No search would find a row with NaN.
 pub(super) fn check_finite(value: ValueRef<'_>) -> Result<(), String> {
     let is_finite = match value {
         ValueRef::Blob(bytes) => {
@@ -67,8 +67,29 @@ fn is_portable(text: &[u8]) -> bool {
 #[derive(Default)]
 pub(super) struct Columns {
     pub(super) vectors: Vec<VectorColumn>,
+    pub(super) metadata: Vec<MetadataType>,
     pub(super) has_text_key: bool,
 }
+
+/// The type of a column on which a search can filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MetadataType {
+    Boolean,
+    Integer,
+    Float,
+    Text,
+}
+
+/// The names of the types, in the order in which sqlite-vec tries them.
+const METADATA_TYPES: [(&str, MetadataType); 7] = [
+    ("boolean", MetadataType::Boolean),
+    ("int64", MetadataType::Integer),
+    ("integer64", MetadataType::Integer),
+    ("float64", MetadataType::Float),
+    ("double", MetadataType::Float),
+    ("f64", MetadataType::Float),
+    ("text", MetadataType::Text),
+];
 
 pub(super) struct VectorColumn {
     /// The position among the columns other than the primary key.
@@ -117,6 +138,9 @@ pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
             continue;
         } else if is(0, "chunk_size") && argument.contains('=') {
             continue;
+        } else if !(argument.starts_with('+') || (is(2, "partition") && is(3, "key"))) {
+            let found = METADATA_TYPES.iter().find(|(name, _)| is(1, name));
+            columns.metadata.extend(found.map(|(_, kind)| *kind));
         }
         position += 1;
     }

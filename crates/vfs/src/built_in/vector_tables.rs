@@ -9,7 +9,8 @@
 //! | leaves a BLOB open after a failed write, which blocks every COMMIT | the BLOB is closed |
 //! | frees its state even if DROP TABLE fails | the table is no longer called |
 //! | loses its shadow tables in ALTER TABLE RENAME | the statement is rejected |
-//! | dereferences NULL in a comparison with a metadata column | the search returns no rows |
+//! | may rank a row without a distance first | the search gets a constraint on the distance |
+//! | compares metadata unlike SQLite | the filter is rewritten or rejected |
 //! | takes NULL or any text for an integer key | the lookup returns no rows |
 //! | ignores an UPDATE of an integer key | the statement is rejected |
 //! | finds nothing if an IN list of text keys has a missing key | the search is rejected |
@@ -17,19 +18,17 @@
 //! All `x_` functions require the arguments that <https://sqlite.org/vtab.html> specifies.
 
 use super::library;
+use super::vector_arguments::{Argument, Failure, array};
 use super::vector_input::{Columns, check_finite, check_vector, parse_columns};
+use super::vector_search::{SEARCH_PLAN, Search, check_plan};
 use crate::meter::with_overdraft;
 use rusqlite::ffi::{self, sqlite3_module, sqlite3_value, sqlite3_vtab, sqlite3_vtab_cursor};
-use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error};
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::ptr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{ptr, slice};
-
-/// The first byte of the plan of a nearest-neighbor search. Four bytes per argument follow.
-const SEARCH_PLAN: u8 = b'3';
 
 /// The plan of a lookup by key, which is the only argument.
 const LOOKUP_PLAN: &CStr = c"2!___";
@@ -101,14 +100,6 @@ struct Cursor {
     inner: *mut sqlite3_vtab_cursor,
 }
 
-/// The reason why a method failed.
-enum Failure {
-    /// sqlite-vec returned this code, and may have left a message in its table.
-    Library(c_int),
-    /// A guard rejected the call. The message is replicated state, and must never be reworded.
-    Rejected(String),
-}
-
 pub(super) fn install(
     sqlite: &Connection,
     deterministic: bool,
@@ -171,65 +162,6 @@ fn sqlite_string(text: String) -> *mut c_char {
     let text = CString::new(text).unwrap_or_default();
     // SAFETY: the format takes one NUL-terminated string.
     unsafe { ffi::sqlite3_mprintf(c"%s".as_ptr(), text.as_ptr()) }
-}
-
-/// # Safety
-///
-/// `first` points to `count` elements that outlive `'a`, unless `count` is zero.
-unsafe fn array<'a, T>(first: *const T, count: c_int) -> &'a [T] {
-    match usize::try_from(count) {
-        // SAFETY: the caller guarantees it.
-        Ok(count @ 1..) => unsafe { slice::from_raw_parts(first, count) },
-        _ => &[],
-    }
-}
-
-/// An argument of the running method.
-#[derive(Clone, Copy)]
-#[repr(transparent)]
-struct Argument(*mut sqlite3_value);
-
-impl Argument {
-    fn kind(self) -> c_int {
-        // SAFETY: the value is valid while the method runs.
-        unsafe { ffi::sqlite3_value_type(self.0) }
-    }
-
-    /// Applies numeric affinity, and returns the value if it equals an integer.
-    #[allow(clippy::cast_precision_loss, reason = "a whole real converts exactly")]
-    fn to_integer(self) -> Option<i64> {
-        // SAFETY: the value is valid while the method runs.
-        let kind = unsafe { ffi::sqlite3_value_numeric_type(self.0) };
-        // SAFETY: as above.
-        let integer = unsafe { ffi::sqlite3_value_int64(self.0) };
-        // SAFETY: as above.
-        let real = unsafe { ffi::sqlite3_value_double(self.0) };
-        let is_whole = kind == ffi::SQLITE_FLOAT && real == integer as f64;
-        (kind == ffi::SQLITE_INTEGER || is_whole).then_some(integer)
-    }
-
-    fn check(self, check: fn(ValueRef<'_>) -> Result<(), String>) -> Result<(), Failure> {
-        let kind = self.kind();
-        let first = match kind {
-            // SAFETY: the value is valid, and keeps its type.
-            ffi::SQLITE_TEXT => unsafe { ffi::sqlite3_value_text(self.0) },
-            // SAFETY: as above.
-            ffi::SQLITE_BLOB => unsafe { ffi::sqlite3_value_blob(self.0) }.cast(),
-            _ => return Ok(()),
-        };
-        // SAFETY: as above.
-        let count = unsafe { ffi::sqlite3_value_bytes(self.0) };
-        if first.is_null() && count > 0 {
-            return Err(Failure::Library(ffi::SQLITE_NOMEM));
-        }
-        // SAFETY: SQLite returned this many bytes, and the value doesn't change during the check.
-        let bytes = unsafe { array(first, count) };
-        let value = match kind {
-            ffi::SQLITE_TEXT => ValueRef::Text(bytes),
-            _ => ValueRef::Blob(bytes),
-        };
-        check(value).map_err(Failure::Rejected)
-    }
 }
 
 /// Runs `act` on the table, and passes its failure to SQLite.
@@ -302,13 +234,11 @@ impl Table {
 
     /// Rejects an IN list that contains both existing and missing keys. This moves `cursor`.
     fn check_keys(&self, cursor: *mut sqlite3_vtab_cursor, list: Argument) -> Result<(), Failure> {
-        let (mut key, mut found, mut missing) = (ptr::null_mut(), false, false);
-        // SAFETY: `list` is an IN list that the plan receives as a whole.
-        let mut code = unsafe { ffi::sqlite3_vtab_in_first(list.0, &raw mut key) };
-        while code == ffi::SQLITE_OK {
+        let (mut found, mut missing) = (false, false);
+        list.for_each_in_list(|key| {
             let (plan, mut keys) = (LOOKUP_PLAN.as_ptr(), [key]);
             self.call(|methods| {
-                let keys = keys.as_mut_ptr();
+                let keys = keys.as_mut_ptr().cast();
                 // SAFETY: the cursor is open, and the plan takes one argument.
                 Some(unsafe { methods.xFilter?(cursor, 0, plan, 1, keys) })
             })?;
@@ -316,18 +246,24 @@ impl Table {
             let at_end = self.module.methods.xEof.map(|eof| unsafe { eof(cursor) });
             found |= at_end == Some(0);
             missing |= at_end != Some(0);
-            // SAFETY: as for the first key.
-            code = unsafe { ffi::sqlite3_vtab_in_next(list.0, &raw mut key) };
-        }
-        match code {
-            ffi::SQLITE_DONE if found && missing => Err(Failure::Rejected(
+            Ok(())
+        })?;
+        match found && missing {
+            true => Err(Failure::Rejected(
                 "the IN list of a vec0 search contains a text key that isn't in the table; select \
                  the keys from the table with a subquery"
                     .to_owned(),
             )),
-            ffi::SQLITE_DONE => Ok(()),
-            code => Err(Failure::Library(code)),
+            false => Ok(()),
         }
+    }
+
+    /// Returns the message that sqlite-vec's last method has left.
+    fn message(&self) -> Option<CString> {
+        // SAFETY: the table is connected, and none of its methods is running.
+        let message = unsafe { (*self.inner).zErrMsg };
+        // SAFETY: a message is NUL-terminated.
+        (!message.is_null()).then(|| unsafe { CStr::from_ptr(message) }.to_owned())
     }
 
     /// Closes the BLOBs that are open for writing. Each is a statement without SQL text.
@@ -518,8 +454,16 @@ unsafe extern "C" fn x_best_index(
     table: *mut sqlite3_vtab,
     index: *mut ffi::sqlite3_index_info,
 ) -> c_int {
-    // SAFETY: this is SQLite's argument.
-    let plan = |table: &Table| table.call(|it| Some(unsafe { it.xBestIndex?(table.inner, index) }));
+    let plan = |table: &Table| {
+        // SAFETY: this is SQLite's argument.
+        table.call(|it| Some(unsafe { it.xBestIndex?(table.inner, index) }))?;
+        match table.module.deterministic {
+            // `x_filter` rejects the search, with a message that is replicated state.
+            true => Ok(()),
+            // SAFETY: this is SQLite's argument, which sqlite-vec has filled in.
+            false => unsafe { check_plan(index) },
+        }
+    };
     // SAFETY: SQLite passes a connected table.
     unsafe { with_table(table, plan) }
 }
@@ -568,14 +512,6 @@ unsafe extern "C" fn x_eof(cursor: *mut sqlite3_vtab_cursor) -> c_int {
     eof.map_or(1, |eof| unsafe { eof(cursor.inner) })
 }
 
-/// Whether a search compares a metadata column with NULL. `steps` describes the arguments: `&`
-/// marks a metadata column, and the operator `g` is IN, whose list also has the type NULL.
-fn compares_with_null(steps: &[u8], arguments: &[Argument]) -> bool {
-    steps.chunks(4).zip(arguments).any(|(step, argument)| {
-        matches!(step, [b'&', _, b'a'..=b'f', _]) && argument.kind() == ffi::SQLITE_NULL
-    })
-}
-
 unsafe extern "C" fn x_filter(
     cursor: *mut sqlite3_vtab_cursor,
     number: c_int,
@@ -589,9 +525,17 @@ unsafe extern "C" fn x_filter(
     let steps = (!plan.is_null()).then(|| unsafe { CStr::from_ptr(plan) }.to_bytes());
     let search = steps.and_then(|steps| steps.strip_prefix(&[SEARCH_PLAN]));
     let filter = |table: &Table, inner| {
-        let run = |plan| {
-            // SAFETY: these are SQLite's arguments, and `plan` is NUL-terminated or SQLite's.
+        let run = |plan, arguments: &[Argument]| {
+            let count = c_int::try_from(arguments.len()).unwrap_or(c_int::MAX);
+            let values = arguments.as_ptr().cast_mut().cast();
+            // SAFETY: `plan` is NUL-terminated or SQLite's, and describes the arguments, which
+            // sqlite-vec only reads.
             table.call(|it| Some(unsafe { it.xFilter?(inner, number, plan, count, values) }))
+        };
+        let find_nothing = || {
+            // sqlite-vec empties the cursor before it rejects an empty plan.
+            drop(run(c"".as_ptr(), arguments));
+            Ok(())
         };
         if search.is_some() && table.module.deterministic {
             return Err(Failure::Rejected(
@@ -615,12 +559,20 @@ unsafe extern "C" fn x_filter(
         let is_impossible_key = steps == Some(LOOKUP_PLAN.to_bytes())
             && !table.columns.has_text_key
             && arguments.first().and_then(|key| key.to_integer()).is_none();
-        if is_impossible_key || search.is_some_and(|steps| compares_with_null(steps, arguments)) {
-            // sqlite-vec empties the cursor before it rejects an empty plan.
-            drop(run(c"".as_ptr()));
-            return Ok(());
+        if is_impossible_key {
+            return find_nothing();
         }
-        run(plan)
+        let Some(steps) = search else {
+            return run(plan, arguments);
+        };
+        let metadata = &table.columns.metadata;
+        // SAFETY: the connection outlives its tables.
+        let search = unsafe { Search::new(table.connection, metadata, steps, arguments) }?;
+        let Some(search) = search else {
+            return find_nothing();
+        };
+        let result = run(search.plan().as_ptr(), search.arguments());
+        result.map_err(|failure| search.explain(failure, table.message().as_deref()))
     };
     // SAFETY: SQLite passes an open cursor.
     unsafe { with_cursor(cursor, filter) }
