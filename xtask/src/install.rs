@@ -26,8 +26,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// The time zone in which both programs run. It must not affect the results of SQL.
-const ZONE: &str = "America/New_York";
+/// The time zone in which both programs run. Their new clusters take it for `'localtime'`.
+const ZONE: &str = "EST5EDT,M3.2.0,M11.1.0";
 
 /// The manifest of the embedding program. Versions come from the project's lock file.
 ///
@@ -260,7 +260,7 @@ fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> T
     let noon = "datetime('2024-07-03 12:00', 'localtime')";
     run_sql(last, &format!("INSERT INTO t VALUES (sqrt(16), {noon})"))?;
     let found = run_sql(first, "SELECT * FROM t")?;
-    let expected = "root,at\n4.0,2024-07-03 12:00:00\n";
+    let expected = "root,at\n4.0,2024-07-03 08:00:00\n";
     if found != expected {
         return Err(format!("expected the rows {expected:?}, got {found:?}"));
     }

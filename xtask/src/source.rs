@@ -48,6 +48,8 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             "crates/vfs/src/loadable.rs",
             // The file is an application's.
             "crates/vfs/src/file_lease.rs",
+            // The file defines the time zone of the machine.
+            "crates/vfs/src/machine_zone.rs",
             "crates/vfs/examples/",
             "crates/host/examples/",
             "crates/sqlrep/examples/",

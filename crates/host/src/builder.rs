@@ -197,7 +197,9 @@ impl Builder {
             machine: machine.clone(),
             log: log.clone(),
             transport: tcp.clone(),
-            service: Arc::new(key_expiry::Service),
+            service: Arc::new(key_expiry::Service {
+                complete_settings: kind.complete_settings,
+            }),
             genesis: Some(Genesis {
                 cluster: identity.proposed,
                 settings: plan.settings.clone(),

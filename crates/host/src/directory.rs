@@ -21,6 +21,8 @@ pub(crate) struct Kind {
     pub(crate) mode: &'static str,
     /// The settings of a new cluster, as a JSON object.
     pub(crate) settings: String,
+    /// Adds to those settings what a new cluster takes from the machine that forms it.
+    pub(crate) complete_settings: fn(bytes::Bytes) -> bytes::Bytes,
     /// The name and the fingerprint of the SQLite build, if there is one.
     pub(crate) engine: (String, u64),
     pub(crate) capabilities: sqlrep_transport_tcp::Capabilities,
@@ -33,6 +35,7 @@ impl Kind {
         Self {
             mode,
             settings: "{}".to_owned(),
+            complete_settings: std::convert::identity,
             engine: (String::new(), 0),
             capabilities: sqlrep_transport_tcp::Capabilities::default(),
             // A command is never split, and a larger entry would delay heartbeats.

@@ -38,12 +38,19 @@ pub(crate) fn switched(settings: &[u8], on: bool) -> Result<String, HostError> {
 }
 
 /// Tells `core` the setting. Hosts have no requests of their own.
-pub(crate) struct Service;
+pub(crate) struct Service {
+    /// Turns the settings that the founders have agreed on into those of the genesis entry.
+    pub(crate) complete_settings: fn(Bytes) -> Bytes,
+}
 
 #[async_trait]
 impl PeerService for Service {
     async fn call(&self, _from: NodeId, _request: Bytes) -> Bytes {
         Bytes::new()
+    }
+
+    fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
+        Some((self.complete_settings)(agreed))
     }
 
     fn expires_keys_by_age(&self, settings: &[u8]) -> bool {

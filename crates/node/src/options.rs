@@ -225,8 +225,8 @@ pub struct NodeOptions {
     pub has_initial_data: bool,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
     /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys`,
-    /// `driver_drop_keeps_rows`, `key_expiry_by_age`, `pipelined_transactions` or `change_feed`
-    /// changes the setting for the whole cluster. So does a longer `backup_retention`.
+    /// `driver_drop_keeps_rows`, `key_expiry_by_age`, `pipelined_transactions`, `change_feed` or
+    /// `local_time` changes the setting for the whole cluster. So does a longer `backup_retention`.
     pub cluster_settings: BTreeMap<String, String>,
     /// For tests: replaces the cluster's limits for idempotency keys, which can't be as small. It
     /// must be equal on all nodes and at every start.

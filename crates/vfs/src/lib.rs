@@ -110,6 +110,7 @@ mod loadable;
 )]
 mod local_time;
 mod locale;
+mod machine_zone;
 mod main_file;
 mod math;
 mod memory_pool;

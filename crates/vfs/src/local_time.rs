@@ -64,7 +64,8 @@ impl TryFrom<String> for LocalTime {
             Ok(zone) => Ok(Self { text, zone }),
             Err(error) => Err(format!(
                 "invalid local_time {text:?}: expected UTC or a POSIX TZ string such as \
-                 CET-1CEST,M3.5.0,M10.5.0/3 ({error})"
+                 CET-1CEST,M3.5.0,M10.5.0/3, which is the last line of a zone's file in \
+                 /usr/share/zoneinfo ({error})"
             )),
         }
     }
@@ -96,6 +97,11 @@ impl LocalTime {
     #[must_use]
     pub fn is_utc(&self) -> bool {
         self.text == UTC
+    }
+
+    /// Whether this is UTC under any name. A comma introduces the dates of daylight saving time.
+    pub(crate) fn is_always_utc(&self) -> bool {
+        !self.text.contains(',') && self.zone.to_offset(Timestamp::UNIX_EPOCH).seconds() == 0
     }
 }
 

@@ -13,6 +13,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     db.transaction(async |tx| tx.execute(insert, (16, "2024-07-03 12:00")).await).await?;
     let row = db.query_row("SELECT * FROM t", ()).await?;
     assert_eq!(row.get::<f64>("root")?, 4.0);
-    assert_eq!(row.get::<String>("at")?, "2024-07-03 12:00:00");
+    assert_eq!(row.get::<String>("at")?, "2024-07-03 08:00:00");
     Ok(node.shutdown().await?)
 }

@@ -13,6 +13,8 @@ mod replace;
 #[cfg(feature = "sql")]
 mod sql;
 mod superseded;
+#[cfg(feature = "sql")]
+mod time_zone;
 
 pub use exposure::{ExposureError, OpenPorts, Port, check_exposure};
 pub use identity::{IdentityFile, check_no_data, create_subdirectories};
@@ -29,3 +31,5 @@ pub use sql::{
     read_on_worker,
 };
 pub use superseded::{RivalWatch, SUPERSEDED, check_not_superseded, clear_superseded};
+#[cfg(feature = "sql")]
+pub use time_zone::with_machine_time_zone;

@@ -57,6 +57,7 @@ impl Builder {
         let kind = Kind {
             mode: M::NAME,
             settings: machine::encode_settings(&SqlSettings::default()),
+            complete_settings: duties::with_machine_time_zone,
             engine: (engine.source_id, engine.fingerprint),
             capabilities,
             request_bytes_max: REQUEST_BYTES_MAX,
@@ -148,13 +149,14 @@ impl<M: SqlMode> Host<Sql<M>> {
         }
     }
 
-    /// Changes the SQL settings of the whole cluster, which start as [`SqlSettings::default`]. For
-    /// example, `|settings| settings.foreign_keys = true` enforces foreign keys.
+    /// Changes the SQL settings of the whole cluster, which start as [`SqlSettings::default`] with
+    /// the first founder's time zone. For example, `|settings| settings.foreign_keys = true`
+    /// enforces foreign keys.
     ///
     /// # Errors
     ///
-    /// Fails if a value is invalid, if `local_time` or `recursive_triggers` changes, if another
-    /// change comes first, or if there is no majority.
+    /// Fails if a value is invalid, if `recursive_triggers` changes, if another change comes first,
+    /// or if there is no majority.
     pub async fn change_settings(
         &self,
         change: impl FnOnce(&mut SqlSettings),
@@ -165,8 +167,8 @@ impl<M: SqlMode> Host<Sql<M>> {
         change(&mut new);
         new.check()
             .map_err(|error| HostError::Invalid(error.to_string()))?;
-        if new.local_time != old.local_time || new.recursive_triggers != old.recursive_triggers {
-            let what = "local_time and recursive_triggers can't be changed";
+        if new.recursive_triggers != old.recursive_triggers {
+            let what = "recursive_triggers can't be changed";
             return Err(HostError::Invalid(what.to_owned()));
         }
         if new != old {

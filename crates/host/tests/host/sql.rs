@@ -17,7 +17,10 @@ async fn settings_reach_a_new_member_and_survive_a_restart<M: SqlMode>() {
     let (site, other) = (Site::new(1), Site::new(1));
     let first = site.start::<Sql<M>>(0).await;
     first
-        .change_settings(|it| it.foreign_keys = true)
+        .change_settings(|it| {
+            it.foreign_keys = true;
+            it.local_time = "XXX-5".to_owned().try_into().unwrap();
+        })
         .await
         .unwrap();
     assert_fails(
@@ -41,12 +44,14 @@ async fn settings_reach_a_new_member_and_survive_a_restart<M: SqlMode>() {
         let insert = |value| Request::execute(format!("INSERT INTO t VALUES ({value})"));
         assert_fails(host.execute(insert("1")).await, "FOREIGN KEY");
         assert_fails(host.query(insert("NULL")).await, "attempt to");
+        let noon = insert("nullif(time('07:00', 'localtime'), '12:00:00')");
+        host.execute(noon).await.unwrap();
         // REGEXP exists only under execution rules that the members must have agreed on.
         host.execute(insert("nullif('a' REGEXP 'a', 1)"))
             .await
             .unwrap();
     }
-    assert_eq!(Sql::count(&first).await.unwrap(), 2);
+    assert_eq!(Sql::count(&first).await.unwrap(), 4);
 }
 
 async fn a_query_that_finds_damage_starts_a_repair<M: SqlMode>() {

@@ -9,6 +9,7 @@ mod retention_option;
 mod roles;
 mod secrets;
 mod settings_change;
+mod time_zone;
 mod users;
 
 pub(crate) use checkpoint::checkpoint_all;
@@ -20,6 +21,7 @@ pub(crate) use retention_option::RetentionOption;
 pub(crate) use roles::Roles;
 pub(crate) use secrets::Secrets;
 pub(crate) use settings_change::{SettingOptions, SettingsChanges};
+pub(crate) use time_zone::{founders_adopt_time_zone, leaves_time_zone_open};
 pub(crate) use users::ClusterUsers;
 
 use sqlrep_core::MemberError;

@@ -5,7 +5,7 @@ use super::assemble::node_service;
 use super::handle::Node;
 use super::open::{Opened, explain_denial, open};
 use crate::backup::{self, BackupThread, NamedTracker, RetentionChanges, Tracker};
-use crate::cluster::{MembershipWatcher, RetentionOption, join_cluster};
+use crate::cluster::{MembershipWatcher, RetentionOption, join_cluster, leaves_time_zone_open};
 use crate::directory::{Identity, IdentityWriter, leave};
 use crate::machine::{Kind, Machine, Member};
 use crate::mount::PagesStop;
@@ -91,7 +91,8 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
         door,
         tcp: network.tcp.clone(),
     });
-    let handler = Arc::new(PeerHandler::new(authorizer));
+    let takes_time_zone = opened.identity.cluster.0 == 0 && leaves_time_zone_open(&options);
+    let handler = Arc::new(PeerHandler::new(authorizer, takes_time_zone));
     let parts = parts(&options, &opened, &network, handler.clone());
     let member = Box::pin(Member::start(parts)).await;
     let member = member.map_err(|error| duties::explain_start_failure(&opened.log, error))?;

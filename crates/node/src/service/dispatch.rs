@@ -3,11 +3,13 @@
 use super::admin::NodeService;
 use super::database::DatabaseService;
 use super::rewind::Rewind;
+use crate::cluster::founders_adopt_time_zone;
 use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
 use crate::settings::StoredSettings;
 use bytes::Bytes;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, DatabaseId, NodeId, PeerService};
+use sqlrep_host::duties::with_machine_time_zone;
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Handles requests from other nodes once this node has fully started.
@@ -17,12 +19,15 @@ pub(crate) struct PeerHandler {
     service: OnceLock<Weak<NodeService>>,
     /// `None` if no join authorizer is configured, in which case every node is authorized.
     authorizer: Option<Authorizer>,
+    /// Whether a cluster that this node forms takes the time zone of this machine.
+    takes_time_zone: bool,
 }
 
 impl PeerHandler {
-    pub(crate) fn new(authorizer: Option<Authorizer>) -> Self {
+    pub(crate) fn new(authorizer: Option<Authorizer>, takes_time_zone: bool) -> Self {
         Self {
             authorizer,
+            takes_time_zone,
             ..Self::default()
         }
     }
@@ -109,6 +114,10 @@ impl PeerService for PeerHandler {
 
     fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
         let service = self.service.get()?.upgrade()?;
+        let agreed = match self.takes_time_zone && founders_adopt_time_zone(&service.peers) {
+            true => with_machine_time_zone(agreed),
+            false => agreed,
+        };
         Some(service.extras.initial_data.genesis_settings(&agreed))
     }
 

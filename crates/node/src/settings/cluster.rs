@@ -53,10 +53,9 @@ impl Default for ClusterSettings {
 }
 
 /// The settings that are immutable once a cluster is formed. All others can be changed.
-const FIXED: [&str; 5] = [
+const FIXED: [&str; 4] = [
     "key_retention_entries",
     "key_table_bytes",
-    "local_time",
     "page_bytes",
     "recursive_triggers",
 ];

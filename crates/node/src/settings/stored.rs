@@ -25,6 +25,7 @@ const DROP_KEEPS_ROWS: &str = "driver_drop_keeps_rows";
 pub(crate) const KEY_EXPIRY: &str = "key_expiry_by_age";
 const PIPELINED: &str = "pipelined_transactions";
 const CHANGE_FEED: &str = "change_feed";
+pub(crate) const LOCAL_TIME: &str = "local_time";
 const VOTERS: &str = "voters";
 pub(crate) const DATABASES: &str = "databases";
 pub(crate) const DEFAULT_ALIASES: &str = "default_aliases";
@@ -39,7 +40,7 @@ pub(crate) const NAMED_RULES: Rules = Rules::V8;
 pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 9] = [
+pub(crate) const SWITCHES: [&str; 10] = [
     FOREIGN_KEYS,
     WRITERS_WAIT,
     DRIVER_FOREIGN_KEYS,
@@ -49,6 +50,7 @@ pub(crate) const SWITCHES: [&str; 9] = [
     DATABASES,
     DROP_KEEPS_ROWS,
     KEY_EXPIRY,
+    LOCAL_TIME,
 ];
 
 /// Returns the rules that every member must support before `name`, which is one of the
@@ -60,6 +62,8 @@ pub(crate) fn switch_rules(name: &str) -> Rules {
         DATABASES => NAMED_RULES,
         DROP_KEEPS_ROWS => Rules::V9,
         KEY_EXPIRY => Rules::V10,
+        // Earlier releases stop if the zone differs from the one that they were started with.
+        LOCAL_TIME => Rules::V11,
         _ => Rules::V6,
     }
 }
@@ -420,7 +424,11 @@ mod tests {
         let enforced = upgraded.with(&[(FOREIGN_KEYS.to_owned(), "true".to_owned())].into());
         assert_eq!(defaults(&enforced.unwrap()), (false, true));
         // Founding members compare the bytes, so these nodes can form a cluster together.
-        let off = |name| if name == VOTERS { "0" } else { "false" };
+        let off = |name| match name {
+            VOTERS => "0",
+            LOCAL_TIME => "UTC",
+            _ => "false",
+        };
         let off = SWITCHES.map(|name| (name.to_owned(), off(name).to_owned()));
         let new = new.with_default_page_limit(Rules::V5);
         assert_eq!(new.with(&off.into()).unwrap().encode(), upgraded.encode());
@@ -431,7 +439,12 @@ mod tests {
         let default = StoredSettings::default();
         for name in SWITCHES {
             let with = |text: &str| default.with(&[(name.to_owned(), text.to_owned())].into());
-            let on = with(if name == VOTERS { "3" } else { "true" }).unwrap();
+            let on = with(match name {
+                VOTERS => "3",
+                LOCAL_TIME => "JST-9",
+                _ => "true",
+            })
+            .unwrap();
             assert_eq!(StoredSettings::decode(&on.encode()).unwrap(), on);
             let differences = on.differences(&default);
             assert_eq!(differences.len(), 1);

@@ -56,6 +56,24 @@ async fn the_expiry_of_keys_by_age_waits_for_the_last_upgrade() {
 }
 
 #[tokio::test]
+async fn a_change_of_the_time_zone_waits_for_the_last_upgrade() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name: &str| data.path().join(name);
+    let old = start(&path("1"), Rules::V10, None).await;
+    old.ready(LIMIT).await.unwrap();
+    let new = start(&path("2"), Rules::default(), Some(&old)).await;
+    new.ready(LIMIT).await.unwrap();
+    let admin = new.admin();
+    let values = [("local_time".to_owned(), "JST-9".to_owned())];
+    let changed = admin.change_settings(values.into(), LIMIT).await;
+    let error = changed.unwrap_err().to_string();
+    assert!(error.contains("upgrade it first"), "{error}");
+    for node in [new, old] {
+        Box::pin(node.stop()).await;
+    }
+}
+
+#[tokio::test]
 async fn the_change_feed_needs_newer_rules_than_the_other_switches() {
     let data = tempfile::tempdir().unwrap();
     let path = |name| data.path().join(name);

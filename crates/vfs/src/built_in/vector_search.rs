@@ -52,7 +52,7 @@ pub(super) unsafe fn check_plan(index: *mut ffi::sqlite3_index_info) -> Result<(
             let what = format!("compare with the collation {collation}");
             return Err(Failure::Rejected(unsupported(&what)));
         }
-        // SQLite reports neither the collation of `!=` nor an affinity, so it checks each row again.
+        // SQLite reports neither the collation of `!=` nor an affinity, so it must check each row.
         if *operator != IN {
             let usage = info.aConstraintUsage.wrapping_add(at);
             // SAFETY: the element exists, and nothing else refers to it.
@@ -73,7 +73,7 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Adapts a search on a table with these metadata `columns`. Returns `None` if no row can match.
+    /// Adapts a search on a table with these metadata `columns`. Returns `None` if no row matches.
     ///
     /// # Safety
     ///

@@ -612,7 +612,7 @@ pub(crate) struct NodeArguments {
     pub(crate) key_table_bytes: Option<Size>,
 
     /// Time zone of 'localtime' in SQL on all nodes: UTC, or a POSIX TZ rule such as
-    /// CET-1CEST,M3.5.0,M10.5.0/3. Default: UTC, regardless of the host's time zone
+    /// CET-1CEST,M3.5.0,M10.5.0/3. Default: the zone of the machine that forms the cluster
     #[arg(long, env = "SQLREP_LOCAL_TIME", value_name = "RULE", help_heading = CLUSTER)]
     pub(crate) local_time: Option<String>,
 

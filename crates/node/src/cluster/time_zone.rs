@@ -1,0 +1,19 @@
+//! Decides whether a new cluster takes its time zone from the machine that forms it.
+
+use crate::NodeOptions;
+use crate::peer::Peers;
+use crate::settings::{LOCAL_TIME, switch_rules};
+
+/// Returns whether `options` leave the time zone to the machine. A simulated node has no machine.
+pub(crate) fn leaves_time_zone_open(options: &NodeOptions) -> bool {
+    options.surroundings.is_none() && !options.cluster_settings.contains_key(LOCAL_TIME)
+}
+
+/// Returns whether all founders adopt the zone of the genesis entry. An earlier release would stop.
+/// The founders have all probed each other, so their releases are known.
+pub(crate) fn founders_adopt_time_zone(peers: &Peers) -> bool {
+    let rules = switch_rules(LOCAL_TIME);
+    let founders = peers.member.status().members.into_keys();
+    let mut others = founders.filter(|node| *node != peers.node);
+    peers.rules_max >= rules && others.all(|node| peers.supports(node, rules))
+}
