@@ -8,7 +8,9 @@ use crate::admin::{
     backup, checkpoint, database_names, databases, members, rewind, settings, users,
 };
 use crate::changes;
-use crate::monitoring::{activity, check, console, metrics, mounts, problems, status, vars};
+use crate::monitoring::{
+    activity, check, console, metrics, mounts, problems, status, vars, workload,
+};
 use crate::options::RELEASE;
 use crate::request::{Call, body};
 use crate::response::budget::name_limit;
@@ -198,6 +200,8 @@ routes! {
             Box::pin(problems::handle(router, call)).await,
         Mounts(Exact("/v1/mounts"), GET, Needs(&[Status])) =>
             Box::pin(mounts::handle(router, call)).await,
+        Workload(Exact("/v1/workload"), GET, Needs(&[Status])) =>
+            Box::pin(workload::handle(router, call)).await,
         Activity(Prefix(activity::PATH), GET_DELETE, CheckedByHandler) =>
             Box::pin(activity::handle(router, call, permit)).await,
         Statistics(Exact("/v1/statistics"), GET_DELETE, CheckedByHandler) =>

@@ -9,3 +9,4 @@ pub(crate) mod mounts;
 pub(crate) mod problems;
 pub(crate) mod status;
 pub(crate) mod vars;
+pub(crate) mod workload;

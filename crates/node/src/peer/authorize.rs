@@ -99,7 +99,8 @@ impl Authorizer {
                 MonitorCall::Problems
                 | MonitorCall::LeaderStatus
                 | MonitorCall::Standbys
-                | MonitorCall::Mounts,
+                | MonitorCall::Mounts
+                | MonitorCall::Workload,
             ) => return None,
             // The response to `Role` contains this node's credentials. `InDatabase` is unwrapped
             // before it gets here.

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use sqlrep_service::monitor::{
     Activity, ActivityId, CancelOutcome, Grouping, LeaderStatus, MountStatus, Problem,
-    StatementTotals,
+    StatementTotals, Workload,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,6 +28,7 @@ pub(crate) enum MonitorCall {
     Fingerprints,
     Standbys,
     Mounts,
+    Workload,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -43,6 +44,7 @@ pub(crate) enum MonitorResponse {
     /// The singleton and the node of each standby, starting with the next in line.
     Standbys(Vec<(String, String)>),
     Mounts(Vec<MountStatus>),
+    Workload(Workload),
 }
 
 /// One node's part of an activity. The client's node knows the user and the SQL, and the node that
@@ -127,6 +129,7 @@ mod tests {
             (MonitorCall::Fingerprints, &[1, 13, 8]),
             (MonitorCall::Standbys, &[1, 13, 9]),
             (MonitorCall::Mounts, &[1, 13, 10]),
+            (MonitorCall::Workload, &[1, 13, 11]),
             (
                 MonitorCall::GroupedStatistics {
                     by: Grouping::Database,
@@ -151,6 +154,11 @@ mod tests {
         assert_eq!(
             response(MonitorResponse::Mounts(vec![mount]))[..],
             [1, 10, 8, 1, 1, b'p', 1, 1, b'd', 3, 1, 1, b'a', 2]
+        );
+        let workload = MonitorResponse::Workload([("m".to_owned(), 2.0)].into());
+        assert_eq!(
+            response(workload)[..],
+            *b"\x01\x0a\x09\x01\x01m\0\0\0\0\0\0\0\x40"
         );
         let standbys = MonitorResponse::Standbys(vec![("s".to_owned(), "n".to_owned())]);
         assert_eq!(response(standbys)[..], [1, 10, 7, 1, 1, b's', 1, b'n']);

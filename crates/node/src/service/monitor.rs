@@ -12,12 +12,20 @@ use sqlrep_core::NodeId;
 use sqlrep_service::Admin;
 use sqlrep_service::monitor::{
     Activity, ActivityId, CancelOutcome, Gathered, Grouping, LeaderStatus, Monitor, MountStatus,
-    Problem, ProblemKind, ProblemSource, StatementTotals,
+    Problem, ProblemKind, ProblemSource, StatementTotals, Workload,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// The metrics of a [`Workload`], apart from the count and the sum of each histogram.
+const WORKLOAD_METRICS: [&str; 4] = [
+    "databases_bytes",
+    "mount_commits_total",
+    "mount_connections",
+    "sessions_ended_committed_total",
+];
 
 impl NodeService {
     fn local_activity(&self) -> LocalActivity<'_> {
@@ -39,6 +47,7 @@ impl NodeService {
             MonitorCall::Fingerprints => Self::respond_with_fingerprints,
             MonitorCall::Problems => Self::respond_with_problems,
             MonitorCall::LeaderStatus => Self::respond_with_leader_status,
+            MonitorCall::Workload => Self::respond_with_workload,
             call => return Some(self.serve_monitor(call).await),
         };
         let service = Arc::downgrade(self);
@@ -56,6 +65,22 @@ impl NodeService {
 
     fn respond_with_leader_status(&self) -> MonitorResponse {
         MonitorResponse::LeaderStatus(self.status_as_leader().into())
+    }
+
+    #[allow(
+        clippy::cast_precision_loss,
+        reason = "metrics may lose precision above 2^53"
+    )]
+    fn respond_with_workload(&self) -> MonitorResponse {
+        let status = self.status();
+        let mut workload = status.metrics;
+        workload.retain(|name, _| WORKLOAD_METRICS.contains(&name.as_str()));
+        for (name, histogram) in status.histograms {
+            let count = histogram.counts.last().copied().unwrap_or(0);
+            workload.insert(format!("{name}_count"), count as f64);
+            workload.insert(format!("{name}_sum"), histogram.sum_seconds);
+        }
+        MonitorResponse::Workload(workload)
     }
 
     /// Responds to a call from any member, including this node.
@@ -86,6 +111,7 @@ impl NodeService {
             }
             MonitorCall::Mounts => MonitorResponse::Mounts(self.extras.mounts.listing.statuses()),
             MonitorCall::LeaderStatus => self.respond_with_leader_status(),
+            MonitorCall::Workload => self.respond_with_workload(),
         }
     }
 
@@ -256,6 +282,14 @@ impl Monitor for NodeService {
         let mut gathered = gather.await;
         (gathered.items).sort_by_cached_key(|(node, _)| node.to_string());
         gathered
+    }
+
+    async fn workload(&self) -> Gathered<(NodeId, Workload)> {
+        let gather = self.gather(MonitorCall::Workload, |node, response| match response {
+            MonitorResponse::Workload(workload) => Some(vec![(node, workload)]),
+            _ => None,
+        });
+        gather.await
     }
 
     async fn leader_status(&self) -> Result<LeaderStatus, String> {

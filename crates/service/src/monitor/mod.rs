@@ -202,6 +202,9 @@ impl StatementTotals {
     }
 }
 
+/// The metrics that describe one node's load, by their names in `/metrics` without the prefix.
+pub type Workload = BTreeMap<String, f64>;
+
 /// What the members have reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gathered<T> {
@@ -242,6 +245,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the mounts of all members.
     async fn mounts(&self) -> Gathered<(NodeId, MountStatus)>;
+
+    /// Returns the load of each member.
+    async fn workload(&self) -> Gathered<(NodeId, Workload)>;
 
     /// Asks the leader for its state. The error is shown to an operator.
     async fn leader_status(&self) -> Result<LeaderStatus, String>;
