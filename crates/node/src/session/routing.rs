@@ -157,22 +157,25 @@ impl SessionRouter {
         request: Request,
         number: Option<CallNumber>,
     ) -> Result<Reply, SessionError> {
-        let tracked = self.tracker.track_call(session, &request);
+        // An empty call only checks that the session is open, and must not hide its last statement.
+        let has_statements = !request.statements.is_empty();
+        let tracked = has_statements.then(|| self.tracker.track_call(session, &request));
         let call = match number {
             Some(number) => SessionCall::RunOnce(number, request),
             None => SessionCall::Run(request),
         };
-        match self.session_call(session, call).await {
-            Ok(SessionResponse::Ran(reply)) => {
-                tracked.replied(&reply);
-                Ok(reply)
-            }
-            Ok(other) => Err(unexpected_response(other)),
-            Err(error) => {
-                tracked.failed(error == SessionError::Ended(canceled()));
-                Err(error)
+        let result = match self.session_call(session, call).await {
+            Ok(SessionResponse::Ran(reply)) => Ok(reply),
+            Ok(other) => return Err(unexpected_response(other)),
+            Err(error) => Err(error),
+        };
+        if let Some(tracked) = tracked {
+            match &result {
+                Ok(reply) => tracked.replied(reply),
+                Err(error) => tracked.failed(*error == SessionError::Ended(canceled())),
             }
         }
+        result
     }
 
     pub(crate) async fn commit(
