@@ -1,4 +1,5 @@
-//! `/v1/databases`: the names of the databases that a client may see.
+//! `/v1/databases`: the names of the databases that a client may see, and the one that its
+//! requests select, which can depend on the host name and on the user.
 
 use crate::access::auth::Login;
 use crate::request::Call;
@@ -28,8 +29,8 @@ pub(crate) async fn handle(router: &Router, call: &Call<'_>) -> Result<Response,
     if names.is_empty() && login.credentials().is_none() {
         return Err(ApiError::Unauthorized);
     }
-    Ok(json(
-        json!({ "names": names }).to_string().into_bytes(),
-        call.pretty(),
-    ))
+    let (selector, _) = router.selector(call.full_path, call.headers)?;
+    let selected = router.select(&selector, login).await?;
+    let body = json!({ "names": names, "selected": selected });
+    Ok(json(body.to_string().into_bytes(), call.pretty()))
 }

@@ -88,7 +88,8 @@ async fn the_list_of_names_has_only_the_databases_of_its_user() {
         let response = api
             .send_with("GET", LISTS[1], &[("authorization", &header)], "")
             .await;
-        assert_eq!(response.body, json!({ "names": names }).to_string());
+        let expected = json!({ "names": names, "selected": "default" });
+        assert_eq!(response.body, expected.to_string());
     }
     for token in ["earlier:wrong", "", &issuer.token(&json!({"id": "a"}))] {
         assert_eq!(status(&api, ("GET", LISTS[1]), token, "").await, 401);
