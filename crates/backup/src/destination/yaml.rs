@@ -72,7 +72,7 @@ enum Open {
 
 /// Parses a file that contains one document. `expand` is applied to each scalar value.
 pub(super) fn parse(text: &str, expand: &dyn Fn(&str) -> String) -> Result<Document, BackupError> {
-    let text = hide_braces(text.trim_start_matches('\u{feff}'));
+    let text = hide_braces(text);
     let (mut open, mut document) = (Vec::<(Open, usize)>::new(), Document::default());
     let (mut anchors, mut copied_bytes) = (BTreeMap::<usize, Node>::new(), 0);
     for event in Parser::new_from_str(&text) {

@@ -33,7 +33,7 @@ fn equivalent_spellings_give_the_same_destination() {
     let block = "dbs:\n  - path: a\n    replica:\n      url: s3://backups/app\n";
     for text in [
         block,
-        &format!("\u{feff}---\n{block}---\n"),
+        &format!("---\n{block}---\n"),
         &block.replace('\n', "\r\n"),
         &format!("snapshot:\nlogging: ~\nlevels: null\naddr: $UNSET\n{block}      region:\n"),
         &format!("socket: {{enabled: false, path: /s}}\nskip-verify: off\nage: {{}}\n{block}"),

@@ -45,8 +45,8 @@ pub(super) fn read(disk: &dyn Disk) -> Result<Option<Vec<Listed>>, NodeError> {
 }
 
 fn parse(text: &[u8]) -> Result<Vec<Listed>, String> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let entries: Vec<Entry> = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+    let text = sqlrep_access::decode_text(text).map_err(|_| "the file isn't valid UTF-8")?;
+    let entries: Vec<Entry> = serde_json::from_str(&text).map_err(|error| error.to_string())?;
     let (mut names, mut addresses, mut listed) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for Entry {
         id,
