@@ -25,22 +25,31 @@ pub enum ScriptError {
         /// The decompression error.
         source: io::Error,
     },
-    /// The file has a known binary format.
-    #[error("expected a text file, but found {what}")]
-    NotText {
-        /// The detected format, and how to convert it.
-        what: &'static str,
+    /// No encoding has this name.
+    #[error(
+        "unknown encoding {name:?}: expected a name such as windows-1252, iso-8859-2, macintosh, \
+         shift_jis, gbk or utf-16le"
+    )]
+    UnknownEncoding {
+        /// The name.
+        name: String,
     },
     /// The file contains bytes that are invalid in its encoding.
-    #[error("line {line}: invalid {encoding} data; save the file as UTF-8")]
+    #[error(
+        "line {line}: invalid {encoding} data; save the file as UTF-8, or name its encoding in \
+         sqlrep load, sqlrep shell or .import, as in --encoding windows-1252"
+    )]
     Encoding {
         /// The line of the invalid bytes.
         line: u64,
-        /// The encoding of the file up to that point.
+        /// The encoding in which the file was read.
         encoding: &'static str,
     },
     /// The file contains a NUL character, at which SQLite would stop reading.
-    #[error("line {line}: unexpected NUL character; the file is corrupt or is not text")]
+    #[error(
+        "line {line}: unexpected NUL character; the file is corrupt, is binary like a workbook or \
+         an archive, or is UTF-16 without a byte-order mark, which needs --encoding utf-16le"
+    )]
     Nul {
         /// The line of the NUL character.
         line: u64,
@@ -61,12 +70,24 @@ pub enum ScriptError {
     /// A quote is never closed.
     #[error("line {line}: {what} that begins here is unterminated: a {quote} is missing")]
     Open {
-        /// The line on which the statement or row begins.
+        /// The line on which the statement or field begins.
         line: u64,
-        /// Either "the statement" or "the row".
+        /// Either "the statement" or "the field".
         what: &'static str,
         /// The missing closing quote.
         quote: char,
+    },
+    /// A quoted field is followed by something other than a delimiter or a line ending.
+    #[error("line {line}: the quoted field that begins here has text after its closing quote")]
+    TextAfterQuote {
+        /// The line on which the field begins.
+        line: u64,
+    },
+    /// No delimiter was chosen, and the file doesn't clearly have one.
+    #[error("the delimiter could be {:?} or {:?}", .candidates[0], .candidates[1])]
+    AmbiguousDelimiter {
+        /// Two of the possible delimiters.
+        candidates: [char; 2],
     },
     /// The file has a `--` comment but no line feed to end it.
     #[error(
@@ -127,8 +148,8 @@ pub enum ScriptError {
     },
     /// A row has more fields than the header.
     #[error(
-        "line {line}: found {found} fields, but the first row names {expected} columns; a field \
-         that contains {delimiter:?} must be quoted"
+        "line {line}: found {found} fields, but the first row names {expected} columns; name \
+         every column, and quote a field that contains the delimiter {delimiter:?}"
     )]
     Fields {
         /// The line on which the row begins.
@@ -186,6 +207,7 @@ impl ScriptError {
             | Self::Nul { line }
             | Self::TooLong { line, .. }
             | Self::Open { line, .. }
+            | Self::TextAfterQuote { line }
             | Self::DotCommand { line, .. }
             | Self::Refused { line, .. }
             | Self::Statement { line, .. }

@@ -15,8 +15,9 @@
 //!
 //! [`missing_parts`] and [`check_integrity`] examine a database that may need extensions.
 //!
-//! Files may be UTF-8 or UTF-16, and may be compressed with gzip. Every error reports whether the
-//! input is at fault, and the line number if there is one.
+//! Files are UTF-8 unless they have a byte-order mark, and [`Encoding`] converts any others. They
+//! may be compressed with gzip. Every error reports whether the input is at fault, and the line
+//! number if there is one.
 #![forbid(unsafe_code)]
 
 mod application;
@@ -45,3 +46,4 @@ pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
 #[doc(hidden)]
 pub use sqlrep_alter::rebuild::REJECTION as REBUILD_REJECTION;
 pub use table::{COLUMNS_MAX, ROW_BYTES_MAX, Row, Table, TableOptions};
+pub use text::Encoding;

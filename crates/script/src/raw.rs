@@ -1,8 +1,11 @@
-//! Preserves string literals that aren't valid UTF-8.
+//! Preserves a dump's string literals that aren't valid UTF-8.
 //!
 //! SQLite doesn't validate text, and its shell dumps such a value as the original bytes. A Rust
 //! string can't hold those bytes, so the decoder replaces each of them with a *marker*: a NUL
 //! followed by two hex digits. Markers are unambiguous, because a script can't contain NUL.
+//!
+//! Anywhere but in a dump's row or in a comment, such bytes mean that the file has another
+//! encoding, and storing them would garble its text.
 
 use crate::ScriptError;
 use crate::text::newlines;
@@ -32,26 +35,25 @@ fn push_hex(bytes: &[u8], into: &mut String) {
 ///
 /// # Errors
 ///
-/// [`ScriptError::Encoding`] if invalid bytes are in a name, or in a statement that would store
-/// them in the schema.
+/// [`ScriptError::Encoding`] if invalid bytes are in a name, or in a statement that doesn't have
+/// the form in which the `sqlite3` shell dumps a row.
 pub fn cast_invalid_text(sql: &str, line: u64) -> Result<Cow<'_, str>, ScriptError> {
     if !sql.contains(MARKER) {
         return Ok(Cow::Borrowed(sql));
     }
-    let first = tokens(sql).next().unwrap_or_default();
-    let is_schema = first.eq_ignore_ascii_case("CREATE") || first.eq_ignore_ascii_case("ALTER");
+    let is_row = is_dumped_row(sql);
     let (mut rewritten, mut copied) = (String::new(), 0);
     let push_gap = |gap: &str, rewritten: &mut String| match gap.contains(MARKER) {
         true => rewritten.push(' '),
         false => rewritten.push_str(gap),
     };
     for token in tokens(sql) {
-        let start = token.as_ptr().addr() - sql.as_ptr().addr();
+        let start = offset(sql, token);
         push_gap(&sql[copied..start], &mut rewritten);
         copied = start + token.len();
         match token.find(MARKER) {
             None => rewritten.push_str(token),
-            Some(_) if is_closed_literal(token) && !is_schema => push_cast(token, &mut rewritten),
+            Some(_) if is_closed_literal(token) && is_row => push_cast(token, &mut rewritten),
             Some(at) => {
                 return Err(ScriptError::Encoding {
                     line: line + newlines(&sql[..start + at]),
@@ -62,6 +64,18 @@ pub fn cast_invalid_text(sql: &str, line: u64) -> Result<Cow<'_, str>, ScriptErr
     }
     push_gap(&sql[copied..], &mut rewritten);
     Ok(Cow::Owned(rewritten))
+}
+
+fn offset(sql: &str, token: &str) -> usize {
+    token.as_ptr().addr() - sql.as_ptr().addr()
+}
+
+/// Returns whether a statement is spelled exactly like `INSERT INTO name VALUES(`.
+fn is_dumped_row(sql: &str) -> bool {
+    let is_at = |token: &str, text: &str| sql[offset(sql, token)..].starts_with(text);
+    let mut words = tokens(sql);
+    let first = words.next();
+    first.is_some_and(|word| is_at(word, "INSERT INTO ")) && words.any(|it| is_at(it, "VALUES("))
 }
 
 fn is_closed_literal(token: &str) -> bool {

@@ -25,9 +25,9 @@ pub struct Statement {
     pub sql: String,
 }
 
-/// An iterator over the statements of an SQL script. The script may be UTF-8 or UTF-16, with or
-/// without a byte-order mark, and may be compressed with gzip. A string literal that isn't valid
-/// UTF-8 is returned as a CAST of its bytes.
+/// An iterator over the statements of an SQL script. The script may be UTF-8, or UTF-16 with a
+/// byte-order mark, and may be compressed with gzip. In a row of a dump, a string literal that
+/// isn't valid UTF-8 is returned as a CAST of its bytes.
 ///
 /// ```
 /// let text = "-- two statements\nCREATE TABLE t (a);\nINSERT INTO t VALUES (';')";

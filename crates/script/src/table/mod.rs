@@ -2,12 +2,13 @@
 //!
 //! | input | handling |
 //! | --- | --- |
-//! | encoding | UTF-8 or UTF-16; Windows-1252 if the first non-ASCII bytes are invalid UTF-8 |
-//! | delimiter | comma, semicolon or tab; detected, or taken from a first line such as `sep=;` |
+//! | encoding | that of the byte-order mark, else the chosen one, else UTF-8 |
+//! | delimiter | chosen, taken from a first line such as `sep=;`, or found by `delimiter` |
 //! | fields in `"` | may contain line breaks, doubled quotes and the delimiter |
+//! | an unclosed `"`, or text after a closing one | an error |
 //! | line endings | CRLF, LF or CR |
-//! | empty lines, and trailing rows of empty fields | skipped |
-//! | trailing columns without a name or any value | skipped |
+//! | empty lines, and trailing rows of empty fields | skipped, unless there is only one column |
+//! | trailing columns without a name, or any value in the first rows | skipped |
 //! | a row with fewer fields than the header | reported in [`Row::missing`] |
 //! | a row with more fields than the header | an error |
 //!
@@ -16,21 +17,20 @@
 
 mod blank;
 mod delimiter;
+mod dialect;
+mod records;
 
-use crate::ScriptError;
-use crate::text::{More, Text};
+use crate::{Encoding, ScriptError};
 use blank::Blanks;
-use csv_core::{ReadRecordResult, Reader};
+use records::Records;
 use std::io::Read;
+use std::ops::Range;
 
 /// Maximum number of columns, the same as in SQLite.
 pub const COLUMNS_MAX: usize = 2000;
 
 /// Maximum size of a row in bytes of UTF-8, including quotes.
 pub const ROW_BYTES_MAX: usize = 16 << 20;
-
-/// Number of bytes that are examined to detect the delimiter.
-const SAMPLE_BYTES: usize = 1 << 16;
 
 /// One row of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +50,13 @@ pub struct Row {
 pub struct TableOptions {
     /// Rows that begin in this many lines at the start of the file are skipped.
     pub skip_lines: u64,
-    /// The field delimiter. By default it is detected.
-    pub delimiter: Option<u8>,
+    /// The field delimiter. By default, it is a comma, semicolon, tab or `|`, if the file clearly
+    /// uses one of them.
+    pub delimiter: Option<char>,
+    /// Whether `"` is an ordinary character, as in many TSV files.
+    pub no_quotes: bool,
+    /// The encoding of a file without a byte-order mark. The default is UTF-8.
+    pub encoding: Option<Encoding>,
 }
 
 /// A table, read row by row.
@@ -69,6 +74,8 @@ pub struct Table<R: Read> {
     header: Vec<String>,
     /// The header as it is in the file.
     first_row: Row,
+    /// The blank lines before `first_row` that may be empty values of a single column.
+    leading_blanks: Range<u64>,
     /// Whether `first_row` is data that has yet to be returned.
     repeats_first_row: bool,
     /// Number of fields in a complete row.
@@ -85,7 +92,8 @@ impl<R: Read> Table<R> {
     /// # Errors
     ///
     /// [`ScriptError::NoHeader`] if there are no rows, [`ScriptError::Columns`] if there are too
-    /// many columns, and any error that reading a row can return.
+    /// many columns, [`ScriptError::AmbiguousDelimiter`], and any error that reading a row can
+    /// return.
     pub fn new(input: R) -> Result<Self, ScriptError> {
         Self::with_options(input, TableOptions::default())
     }
@@ -96,16 +104,18 @@ impl<R: Read> Table<R> {
     ///
     /// Fails for the same reasons as [`Table::new`].
     pub fn with_options(input: R, options: TableOptions) -> Result<Self, ScriptError> {
-        let mut records = Records::new(input, options.delimiter)?;
+        let mut records = Records::new(input, options)?;
+        let mut first_blank = None;
         let first_row = loop {
             match records.next()? {
-                Some(row) if row.is_blank() || row.line <= options.skip_lines => {}
+                Some(row) if row.is_blank() => first_blank = first_blank.or(Some(row.line)),
                 Some(row) => break row,
                 None => return Err(ScriptError::NoHeader),
             }
         };
         let mut header = first_row.clone();
-        header.trim_empty_fields(0);
+        let used = records.sample().map(|fields| count_used(&fields)).max();
+        header.trim_empty_fields(used.unwrap_or(0));
         if header.fields.len() > COLUMNS_MAX {
             return Err(ScriptError::Columns {
                 line: header.line,
@@ -120,6 +130,7 @@ impl<R: Read> Table<R> {
                 .iter()
                 .map(|name| name.trim().to_owned())
                 .collect(),
+            leading_blanks: first_blank.unwrap_or(first_row.line)..first_row.line,
             first_row,
             repeats_first_row: false,
             columns: header.fields.len(),
@@ -150,28 +161,40 @@ impl<R: Read> Table<R> {
     /// Returns the field delimiter.
     #[must_use]
     pub fn delimiter(&self) -> char {
-        char::from(self.records.delimiter)
-    }
-
-    /// Returns the name of the encoding detected so far. "Windows-1252" is a heuristic guess.
-    #[must_use]
-    pub fn encoding(&self) -> &'static str {
-        self.records.text.encoding()
+        self.records.delimiter()
     }
 
     /// Returns the number of bytes read from the input so far, before decompression.
     #[must_use]
     pub fn bytes_read(&self) -> u64 {
-        self.records.text.bytes_read()
+        self.records.bytes_read()
+    }
+
+    /// Returns whether an empty line is a value, because the file has no delimiters.
+    fn has_single_column(&self) -> bool {
+        self.first_row.fields.len() == 1
+    }
+
+    fn next_record(&mut self) -> Result<Option<Row>, ScriptError> {
+        if !self.repeats_first_row {
+            return self.records.next();
+        }
+        if self.has_single_column()
+            && let Some(line) = self.leading_blanks.next()
+        {
+            return Ok(Some(Row {
+                line,
+                fields: vec![String::new()],
+                missing: 0,
+            }));
+        }
+        self.repeats_first_row = false;
+        Ok(Some(self.first_row.clone()))
     }
 
     fn find(&mut self) -> Result<Option<Row>, ScriptError> {
         while self.next.is_none() {
-            let record = match std::mem::take(&mut self.repeats_first_row) {
-                true => Some(self.first_row.clone()),
-                false => self.records.next()?,
-            };
-            let Some(mut row) = record else {
+            let Some(mut row) = self.next_record()? else {
                 return Ok(None);
             };
             row.trim_empty_fields(self.columns);
@@ -188,7 +211,7 @@ impl<R: Read> Table<R> {
             if only_space && row.missing > 0 {
                 continue;
             }
-            if !row.is_blank() {
+            if !row.is_blank() || self.has_single_column() {
                 self.next = Some(row);
             } else if let Some(row) = self.blanks.keep(row) {
                 return Ok(Some(row));
@@ -218,144 +241,14 @@ impl Row {
 
     /// Removes trailing empty fields beyond the first `columns` fields.
     fn trim_empty_fields(&mut self, columns: usize) {
-        let full = self.fields.iter().rposition(|field| !field.is_empty());
-        let full = full.map_or(0, |last| last + 1);
-        self.fields.truncate(full.max(columns));
+        self.fields.truncate(count_used(&self.fields).max(columns));
     }
 }
 
-/// A reader of the raw records of a file.
-struct Records<R> {
-    text: Text<R>,
-    more: More,
-    buffer: String,
-    /// The offset up to which `buffer` has been consumed.
-    at: usize,
-    delimiter: u8,
-    parser: Reader,
-    line: u64,
-    /// Whether the last byte was a CR, in which case a following LF does not start another line.
-    after_return: bool,
-    fields: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-impl<R: Read> Records<R> {
-    fn new(input: R, delimiter: Option<u8>) -> Result<Self, ScriptError> {
-        let mut records = Self {
-            text: Text::new(input, true),
-            more: More::Maybe,
-            buffer: String::new(),
-            at: 0,
-            delimiter: b',',
-            parser: Reader::new(),
-            line: 1,
-            after_return: false,
-            fields: vec![0; 1024],
-            ends: vec![0; 64],
-        };
-        while records.more == More::Maybe && records.buffer.len() < SAMPLE_BYTES {
-            records.more = records.text.read(&mut records.buffer)?;
-        }
-        if let Some((delimiter, bytes)) = delimiter::parse_sep_line(&records.buffer) {
-            records.delimiter = delimiter;
-            records.take(bytes);
-        } else {
-            let whole = records.more == More::None;
-            let detect = || delimiter::find(&records.buffer, whole);
-            records.delimiter = delimiter.unwrap_or_else(detect);
-        }
-        let mut parser = csv_core::ReaderBuilder::new();
-        records.parser = parser.delimiter(records.delimiter).build();
-        Ok(records)
-    }
-
-    fn next(&mut self) -> Result<Option<Row>, ScriptError> {
-        if !self.skip_line_ends()? {
-            return Ok(None);
-        }
-        let line = self.line;
-        let (mut bytes, mut filled, mut ended) = (0, 0, 0);
-        loop {
-            while self.at == self.buffer.len() && self.more == More::Maybe {
-                self.read_more()?;
-            }
-            let rest = &self.buffer.as_bytes()[self.at..];
-            let last = rest.is_empty();
-            let input = if last { b"\n" } else { rest };
-            let (fields, ends) = (&mut self.fields[filled..], &mut self.ends[ended..]);
-            let (result, read, wrote, ends) = self.parser.read_record(input, fields, ends);
-            (filled, ended, bytes) = (filled + wrote, ended + ends, bytes + read);
-            if !last {
-                self.take(read);
-            }
-            match result {
-                ReadRecordResult::Record => break,
-                ReadRecordResult::OutputFull => self.fields.resize(2 * self.fields.len(), 0),
-                ReadRecordResult::OutputEndsFull => self.ends.resize(2 * self.ends.len(), 0),
-                // If the final line feed did not end the row, it is inside quotes.
-                ReadRecordResult::InputEmpty | ReadRecordResult::End if last => {
-                    return Err(ScriptError::Open {
-                        line,
-                        what: "the row",
-                        quote: '"',
-                    });
-                }
-                ReadRecordResult::InputEmpty | ReadRecordResult::End => {}
-            }
-            if bytes > ROW_BYTES_MAX {
-                return Err(ScriptError::TooLong {
-                    line,
-                    what: "the row",
-                    limit_bytes: ROW_BYTES_MAX,
-                });
-            }
-        }
-        Ok(Some(self.row(line, ended)))
-    }
-
-    fn row(&self, line: u64, fields: usize) -> Row {
-        let mut begin = 0;
-        let field = |end: &usize| {
-            let bytes = &self.fields[begin..*end];
-            begin = *end;
-            String::from_utf8_lossy(bytes).into_owned()
-        };
-        Row {
-            line,
-            fields: self.ends[..fields].iter().map(field).collect(),
-            missing: 0,
-        }
-    }
-
-    /// Skips line breaks and returns whether more input follows.
-    fn skip_line_ends(&mut self) -> Result<bool, ScriptError> {
-        loop {
-            match self.buffer.as_bytes().get(self.at) {
-                Some(b'\r' | b'\n') => self.take(1),
-                Some(_) => return Ok(true),
-                None if self.more == More::None => return Ok(false),
-                None => self.read_more()?,
-            }
-        }
-    }
-
-    /// Refills the buffer, which must have been fully consumed.
-    fn read_more(&mut self) -> Result<(), ScriptError> {
-        self.buffer.clear();
-        self.at = 0;
-        self.more = self.text.read(&mut self.buffer)?;
-        Ok(())
-    }
-
-    fn take(&mut self, bytes: usize) {
-        for byte in &self.buffer.as_bytes()[self.at..self.at + bytes] {
-            let ends_line = *byte == b'\r' || (*byte == b'\n' && !self.after_return);
-            self.line += u64::from(ends_line);
-            self.after_return = *byte == b'\r';
-        }
-        self.at += bytes;
-    }
+/// Returns the number of fields up to the last one that isn't empty.
+fn count_used(fields: &[String]) -> usize {
+    let last = fields.iter().rposition(|field| !field.is_empty());
+    last.map_or(0, |last| last + 1)
 }
 
 #[cfg(test)]

@@ -1,10 +1,18 @@
 //! Tests with CSV and TSV files in the forms that common programs export.
 
 use super::*;
+use crate::text::tests::Slow;
 use proptest::prelude::*;
 
 fn read(bytes: &[u8]) -> Result<(Vec<String>, Vec<Row>), ScriptError> {
-    let mut table = Table::new(bytes)?;
+    read_with(bytes, TableOptions::default())
+}
+
+fn read_with(
+    input: impl Read,
+    options: TableOptions,
+) -> Result<(Vec<String>, Vec<Row>), ScriptError> {
+    let mut table = Table::with_options(input, options)?;
     let rows = table.by_ref().collect::<Result<_, _>>()?;
     Ok((table.header().to_vec(), rows))
 }
@@ -28,7 +36,7 @@ fn every_dialect_gives_the_same_table() {
         row(2, &["1", "Anna", "a,;\t\"b\""], 0),
         row(3, &["2", "Bo", ""], 0),
     ];
-    for delimiter in [",", ";", "\t"] {
+    for delimiter in [",", ";", "\t", "|"] {
         let clean = "id|name|note\n1|Anna|\"a,;\t\"\"b\"\"\"\n2|Bo|\n".replace('|', delimiter);
         let blank = format!(
             "{clean}{}\n\n{}\n",
@@ -106,11 +114,12 @@ fn invalid_table_is_reported_with_its_line() {
             Some(3),
             "3 fields, but the first row names 2",
         ),
-        (
-            "Report\n\na;b\n1;2\n",
-            Some(3),
-            "2 fields, but the first row names 1",
-        ),
+        ("Report\n\na;b\n1;2\n", None, "could be ',' or ';'"),
+        ("Report, 2024\na|b\n1|2\n", None, "could be ',' or '|'"),
+        ("a,red;blue\nb,tan;gray\n", None, "could be ',' or ';'"),
+        ("a\tb\n\"Slow\" Train\t1\n", Some(2), "text after its"),
+        ("a\tb\n\"Slow\t1\nA 12\" disk\t2", Some(2), "text after its"),
+        ("a,b\n\"1\n\",\"x\\\"y\"\n", Some(3), "text after its"),
         ("a,b\n1,2\n1,\"2\n3,4\n", Some(3), "a \" is missing"),
         ("a,b\n\"1,2\n3,4\n", Some(2), "a \" is missing"),
         ("a,b\n1,\0\n", Some(2), "NUL"),
@@ -132,11 +141,84 @@ fn invalid_table_is_reported_with_its_line() {
 }
 
 #[test]
-fn windows_1252_is_detected() {
-    let mut table = Table::new(&b"Name;Stra\xdfe\nJ\xf6rg;\x80\n"[..]).unwrap();
-    assert_eq!(table.header(), ["Name", "Straße"]);
-    assert_eq!(table.next().unwrap().unwrap().fields, ["Jörg", "€"]);
-    assert_eq!(table.encoding(), "Windows-1252");
+fn a_delimiter_inside_values_is_not_ambiguous() {
+    for (text, fields) in [
+        ("id,colors\n1,red;blue\n", ["1", "red;blue"]),
+        ("name;price, net\nTea;2\nRum;1,5\n", ["Tea", "2"]),
+        ("\"a;b\",c\n\"1;2\",3\n", ["1;2", "3"]),
+        ("a,\"b;c\"\n1,\"2;3\"\n", ["1", "2;3"]),
+    ] {
+        assert_eq!(rows(text)[0].fields, fields, "{text:?}");
+    }
+}
+
+#[test]
+fn any_delimiter_can_be_chosen() {
+    for delimiter in [',', ':', ' ', '\x1f', '¦'] {
+        let options = TableOptions {
+            delimiter: Some(delimiter),
+            ..TableOptions::default()
+        };
+        let text = format!("sep=;\na{delimiter}b;c\n1{delimiter}2;3\n");
+        let (header, rows) = read_with(text.as_bytes(), options).unwrap();
+        assert_eq!(header, ["a", "b;c"]);
+        assert_eq!(rows, [row(3, &["1", "2;3"], 0)]);
+    }
+}
+
+#[test]
+fn quotes_can_be_ordinary_characters() {
+    let options = TableOptions {
+        no_quotes: true,
+        ..TableOptions::default()
+    };
+    let (_, rows) = read_with(&b"a\tb\n\"Slow\t1\n\"A\" 12\"\t2"[..], options).unwrap();
+    let expected = [row(2, &["\"Slow", "1"], 0), row(3, &["\"A\" 12\"", "2"], 0)];
+    assert_eq!(rows, expected);
+}
+
+#[test]
+fn skipped_lines_may_contain_anything() {
+    let options = TableOptions {
+        skip_lines: 1,
+        ..TableOptions::default()
+    };
+    for title in ["\"Best\" songs, 2024", "\"Open", "x;\"two\nlines\""] {
+        let text = format!("{title}\na;b\n1;2\n");
+        let (header, rows) = read_with(text.as_bytes(), options).unwrap();
+        assert_eq!(header, ["a", "b"], "{title}");
+        assert_eq!(rows.len(), 1, "{title}");
+    }
+}
+
+#[test]
+fn a_single_column_keeps_its_empty_values() {
+    let values = |table: Table<&[u8]>| -> Vec<String> {
+        table.flat_map(|row| row.unwrap().fields).collect()
+    };
+    let text = &b"\r\nred\r\n\r\n \r\nblue\r\n\"\"\r\n\r\n"[..];
+    assert_eq!(values(Table::new(text).unwrap()), ["", " ", "blue", "", ""]);
+    let mut table = Table::new(text).unwrap();
+    assert!(table.treat_header_as_data(1));
+    assert_eq!(values(table), ["", "red", "", " ", "blue", "", ""]);
+}
+
+#[test]
+fn a_last_column_with_values_needs_no_name() {
+    let (header, rows) = read(b"a,,\n1,,\n2,x,\n").unwrap();
+    assert_eq!(header, ["a", ""]);
+    assert_eq!(rows, [row(2, &["1", ""], 0), row(3, &["2", "x"], 0)]);
+}
+
+#[test]
+fn rows_may_span_reads() {
+    let text = format!("a,b\r\n{}", "\"é\"\"\r\n\",\"\"\r\n".repeat(25_000));
+    for step in [7, 1 << 16] {
+        let input = Slow(text.as_bytes(), step);
+        let (_, rows) = read_with(input, TableOptions::default()).unwrap();
+        let expected = (1..=25_000).map(|number| row(2 * number, &["é\"\r\n", ""], 0));
+        assert!(rows.into_iter().eq(expected), "{step}");
+    }
 }
 
 proptest! {

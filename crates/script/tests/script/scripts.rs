@@ -32,7 +32,6 @@ fn every_encoding_produces_the_same_database() {
             marked.as_bytes().to_vec(),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
-            utf16(&text, u16::to_le_bytes),
             text.trim_end().trim_end_matches(';').as_bytes().to_vec(),
         ];
         let windows = marked.replace('\n', "\r\n");
@@ -369,9 +368,9 @@ impl Read for Parts<'_> {
 }
 
 #[test]
-fn string_literals_keep_bytes_that_are_not_utf8() {
+fn only_the_rows_of_a_dump_keep_bytes_that_are_not_utf8() {
     let script = b"CREATE TABLE t (v); -- caf\xe9\n\
-        INSERT INTO t VALUES /* \xe9 */ ('caf\xe9'), ('\xc3''\xc3\xa9\n\xe2\x82');";
+        INSERT INTO t VALUES('caf\xe9'), /* \xe9 */ ('\xc3''\xc3\xa9\n\xe2\x82');";
     for sizes in [[1], [3], [1000]] {
         let mut sqlite = memory();
         run(&mut sqlite, Parts(script, sizes.iter().cycle()), |_| {}).unwrap();
@@ -381,6 +380,9 @@ fn string_literals_keep_bytes_that_are_not_utf8() {
     }
     for script in [
         &b"SELECT 1,\n\"caf\xe9\";"[..],
+        b"\nINSERT INTO t VALUES ('caf\xe9');",
+        b"UPDATE t\nSET v = 'caf\xe9';",
+        b"\nINSERT INTO caf\xe9 VALUES(1);",
         b"SELECT 1 AS\ncaf\xe9;",
         b"CREATE TABLE t\n(v DEFAULT 'caf\xe9');",
         b"\xef\xbb\xbfSELECT\n'caf\xe9';",

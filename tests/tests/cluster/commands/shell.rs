@@ -13,6 +13,7 @@ use std::net::{TcpListener, TcpStream};
 test_in_both_modes!(
     a_script_prints_what_sqlite_returns,
     a_failed_script_leaves_nothing_behind,
+    a_piped_dump_of_a_current_sqlite3_is_loaded,
     an_import_beyond_the_limits_succeeds_beside_writers,
 );
 
@@ -168,6 +169,88 @@ fn read_restores_what_dump_prints() {
     );
     let run = shell(address, &read);
     assert_eq!((&*run.out, &*run.err), ("text\na pear\n", ""));
+}
+
+fn a_piped_dump_of_a_current_sqlite3_is_loaded() {
+    let cluster = Cluster::start(1);
+    let address = &cluster.nodes[0].http;
+    let dump = "PRAGMA foreign_keys=OFF;
+        BEGIN TRANSACTION;
+        CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, item);
+        INSERT INTO t VALUES(1,'tea');
+        PRAGMA writable_schema=ON;
+        CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);
+        DELETE FROM sqlite_sequence;
+        INSERT INTO sqlite_sequence VALUES('t',5);
+        PRAGMA writable_schema=OFF;\n";
+    let truncated = shell(address, dump);
+    assert!(truncated.err.contains("is truncated"), "{truncated:?}");
+    let query = "SELECT item, seq FROM t, sqlite_sequence";
+    let run = shell(address, &format!("{dump}COMMIT;\n{query}"));
+    assert_eq!((&*run.out, &*run.err), ("item,seq\ntea,5\n", ""));
+}
+
+#[test]
+fn every_reader_needs_another_encoding_to_be_named() {
+    let cluster = Cluster::start(1);
+    cluster.nodes[0].execute_ok("CREATE TABLE t (city)");
+    let address = format!("--addr={}", cluster.nodes[0].http);
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, bytes: &[u8]| {
+        let path = directory.path().join(name);
+        std::fs::write(&path, bytes).unwrap();
+        path.display().to_string()
+    };
+    let script = write("a.sql", b"\nINSERT INTO t VALUES ('\xa3\xf3d\x9f');");
+    let table = write("a.csv", b"city\n\xa3\xf3d\x9f\n");
+    let read = format!("-c.read {script}");
+    let import = format!("-c.import {table} t");
+    for [command, argument] in [["load", &script], ["shell", &read], ["shell", &import]] {
+        let run = sqlrep(&[command, argument, &address], "");
+        assert!(run.err.contains("line 2: invalid UTF-8"), "{run:?}");
+        assert!(run.err.contains("--encoding"), "{run:?}");
+        let run = sqlrep(&[command, argument, &address, "--encoding=cp1250"], "");
+        assert_eq!((run.code, &*run.err), (Some(0), ""));
+    }
+    let rows = cluster.query_all("SELECT city, count(*) FROM t GROUP BY city");
+    assert_eq!(rows, json!([["Łódź", 3]]));
+}
+
+#[test]
+fn the_mode_and_the_separator_apply_to_exports_and_imports() {
+    let cluster = Cluster::start(1);
+    let address = &cluster.nodes[0].http;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("rows").display().to_string();
+    for (choice, text) in [
+        (".mode csv", "a,b;c\n1,x;y:z\n"),
+        (".mode tabs", "a\tb;c\n1\tx;y:z\n"),
+        (".separator :", "a:b;c\n1:\"x;y:z\"\n"),
+    ] {
+        std::fs::write(&path, text).unwrap();
+        let commands = format!(".import {path} t\nSELECT a, \"b;c\" FROM t; DROP TABLE t;");
+        let run = shell(address, &format!("{choice}\n{commands}"));
+        assert_eq!((&*run.out, &*run.err), (text, ""));
+    }
+}
+
+#[test]
+fn a_csv_export_reports_its_blobs() {
+    let cluster = Cluster::start(1);
+    let run = shell(&cluster.nodes[0].http, "SELECT 1 AS a, x'41ff' AS b");
+    assert_eq!(run.out, "a,b\n1,Qf8=\n");
+    assert!(
+        run.err.contains("BLOBs, first in the column \"b\""),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn schema_ends_a_statement_after_its_final_comment() {
+    let cluster = Cluster::start(1);
+    let script = "CREATE VIEW v AS SELECT 1 -- one\n;\n.schema\n";
+    let run = shell(&cluster.nodes[0].http, script);
+    assert_eq!(run.out, "CREATE VIEW v AS SELECT 1 -- one\n;\n", "{run:?}");
 }
 
 /// Reads one HTTP message, or returns `None` at the end of the stream.

@@ -4,6 +4,7 @@ use crate::client::each::Each;
 use crate::client::remote::DatabaseAddress;
 use crate::commands::backups::KeyArgument;
 use clap::Args;
+use sqlrep_script::Encoding;
 use std::path::PathBuf;
 
 /// The file name that stands for standard input or output.
@@ -47,6 +48,10 @@ pub(crate) struct LoadArguments {
 
     #[command(flatten)]
     pub(crate) node: DatabaseAddress,
+
+    /// Encoding of a SQL script, such as windows-1252. Default: UTF-8
+    #[arg(long, value_name = "NAME")]
+    pub(crate) encoding: Option<Encoding>,
 
     #[command(flatten)]
     pub(crate) key: KeyArgument,

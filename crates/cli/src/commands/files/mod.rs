@@ -28,6 +28,7 @@ use error::file_error;
 use jiff::Timestamp;
 use save::{SaveOptions, save_with};
 use sqlrep_backup::{BackupError, BackupKey, decrypt_if_encrypted};
+use sqlrep_script::Encoding;
 use sqlrep_server::LocalFile;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::fs::File;
@@ -66,7 +67,13 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
     };
     let key = arguments.key.read().map_err(FileError::from);
     let began = Timestamp::now();
-    let loaded = key.and_then(|key| restore_with(&client, &arguments.file, key.as_ref()));
+    let loaded = key.and_then(|key| {
+        let options = LoadOptions {
+            key,
+            encoding: arguments.encoding,
+        };
+        restore_with(&client, &arguments.file, &options)
+    });
     if let Ok(true) = loaded {
         report_replacement(&client, &arguments.node, began);
     } else if loaded.is_ok() {
@@ -106,38 +113,54 @@ fn exit_code(done: Result<(), FileError>) -> Exit {
     }
 }
 
+/// How to read a file that is loaded.
+#[derive(Default)]
+struct LoadOptions {
+    key: Option<BackupKey>,
+    encoding: Option<Encoding>,
+}
+
 /// Uploads a SQLite database or SQL script for the node to load, and prints the node's warnings.
 pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
-    restore_with(client, file, None).map(drop)
+    restore_with(client, file, &LoadOptions::default()).map(drop)
+}
+
+/// Like [`restore`], for a dump that isn't in a file.
+pub(crate) fn load_dump(client: &Client, dump: impl Read) -> Result<(), FileError> {
+    send(client, dump, Path::new("the dump"), &LoadOptions::default()).map(drop)
 }
 
 /// Returns whether the file has replaced the database.
-fn restore_with(client: &Client, file: &Path, key: Option<&BackupKey>) -> Result<bool, FileError> {
-    let (has_replaced, warnings) = if file == Path::new(STDIO) {
-        send(client, io::stdin().lock(), file, key)?
-    } else {
-        mistakes::check_import(file).map_err(file_error(file))?;
-        let local = LocalFile::open(file).map_err(file_error(file))?;
-        let bytes = local.file().metadata().map_err(file_error(file))?.len();
-        let from = ProgressReader {
-            progress: Progress::new("sent", Some(bytes)),
-            from: local.file(),
-        };
-        send(client, from, file, key)?
-    };
-    for warning in warnings {
-        terminal::note(&format!("warning: {warning}\n"));
+fn restore_with(client: &Client, file: &Path, options: &LoadOptions) -> Result<bool, FileError> {
+    if file == Path::new(STDIO) {
+        return send(client, io::stdin().lock(), file, options);
     }
-    Ok(has_replaced)
+    mistakes::check_import(file).map_err(file_error(file))?;
+    let local = LocalFile::open(file).map_err(file_error(file))?;
+    let bytes = local.file().metadata().map_err(file_error(file))?.len();
+    let from = ProgressReader {
+        progress: Progress::new("sent", Some(bytes)),
+        from: local.file(),
+    };
+    send(client, from, file, options)
+}
+
+/// Converts a script to UTF-8, if the user has named its encoding.
+pub(crate) fn decode<'a>(script: impl Read + 'a, encoding: Option<Encoding>) -> Box<dyn Read + 'a> {
+    match encoding {
+        Some(encoding) => Box::new(encoding.decode(script)),
+        None => Box::new(script),
+    }
 }
 
 fn send(
     client: &Client,
     from: impl Read,
     file: &Path,
-    key: Option<&BackupKey>,
-) -> Result<(bool, Vec<String>), FileError> {
-    let mut from = BufReader::new(decrypt_if_encrypted(file, from, key)?);
+    options: &LoadOptions,
+) -> Result<bool, FileError> {
+    let from = decrypt_if_encrypted(file, from, options.key.as_ref())?;
+    let mut from = BufReader::new(decode(from, options.encoding));
     // Earlier releases accept an empty load, which hides a failed export.
     if from.fill_buf().map_err(file_error(file))?.is_empty() {
         let what = "the file is empty: expected a SQLite database or SQL text";
@@ -145,11 +168,17 @@ fn send(
     }
     let mut source = Source { from, error: None };
     let uploaded = client.upload("/db/load", &mut source);
-    match source.error {
+    if let Some(error) = source.error.take() {
         // The upload is incomplete, so the node has certainly loaded nothing.
-        Some(error) => Err(file_error(file)(error)),
-        None => Ok(uploaded?),
+        return Err(file_error(file)(error));
     }
+    // This ends the progress display before the warnings.
+    drop(source);
+    let (has_replaced, warnings) = uploaded?;
+    for warning in warnings {
+        terminal::note(&format!("warning: {warning}\n"));
+    }
+    Ok(has_replaced)
 }
 
 /// A reader that keeps its error, which the client would report as an unknown outcome.

@@ -5,6 +5,7 @@ use super::level::Level;
 use crate::client::each::Each;
 use crate::client::remote::DatabaseAddress;
 use clap::Args;
+use sqlrep_script::Encoding;
 
 /// Flags of `sqlrep shell`.
 #[derive(Args, Clone, Debug)]
@@ -16,6 +17,10 @@ pub(crate) struct ShellArguments {
     /// line. The first error exits with code 1. May be repeated. Default: read standard input
     #[arg(short = 'c', long = "command", value_name = "SQL")]
     pub(crate) commands: Vec<String>,
+
+    /// Encoding of standard input, .read and .import, such as windows-1252. Default: UTF-8
+    #[arg(long, value_name = "NAME")]
+    pub(super) encoding: Option<Encoding>,
 
     /// Output format, which .mode can change later. Default: table
     #[arg(long, default_value = "table", hide_default_value = true)]

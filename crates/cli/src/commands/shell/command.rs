@@ -5,6 +5,7 @@ use super::import::Import;
 use super::level::Level;
 use super::words::Words;
 use clap::ValueEnum;
+use sqlrep_script::Encoding;
 use std::path::PathBuf;
 
 pub(super) const HELP: &str = "\
@@ -15,15 +16,17 @@ pub(super) const HELP: &str = "\
 .headers on|off       Show or hide the column names in tables and CSV
 .help                 Show this help
 .import FILE TABLE    Import the rows of a CSV or TSV file into a table
-                      Options: --csv, --skip LINES, --no-header
+                      Options: --csv, --colsep CHARACTER, --no-quotes, --encoding NAME,
+                      --skip LINES, --no-header
 .indexes [TABLE]      List the indexes of one table or all tables
-.mode [FORMAT]        Show or set the output format: table, csv, json, line
+.mode [FORMAT]        Show or set the output format: table, csv, tabs, json, line
 .nodes                List the members of the cluster
 .output [FILE]        Write results to a file, or to standard output again
 .quit                 Exit the shell (or press Ctrl-D)
 .read FILE            Run the statements and commands in a file
 .restore FILE         Replace the database with a SQLite file, or load a SQL script
 .schema [TABLE]       Show the CREATE statements of one table or all tables
+.separator CHARACTER  Set the delimiter for CSV and .import, as .mode csv and .mode tabs do
 .status               Show the status of the node
 .tables               List the tables and views
 .timer on|off         Show the time that each statement takes
@@ -55,6 +58,7 @@ pub(super) enum DotCommand {
     Read(PathBuf),
     /// Shows the CREATE statements of one table, or of all tables.
     Schema(Option<String>),
+    Separator(char),
     Status,
     Tables,
     Timer(bool),
@@ -67,7 +71,7 @@ impl DotCommand {
     ///
     /// Fails with a message that describes the valid input.
     pub(super) fn parse(line: &str) -> Result<Self, String> {
-        let line = line.trim().trim_end_matches(';');
+        let line = trim_semicolon(line.trim());
         let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let words = Words::split(rest)?;
         match name {
@@ -86,6 +90,7 @@ impl DotCommand {
             (".read", Some(file)) => Ok(Self::Read(file.into())),
             (".read", None) => Err(".read needs a file".to_owned()),
             (".schema", table) => Ok(Self::Schema(table.map(str::to_owned))),
+            (".separator", text) => parse_delimiter(text).map(Self::Separator),
             (".indexes" | ".indices", table) => Ok(Self::Indexes(table.map(str::to_owned))),
             (".output", None | Some("stdout")) => Ok(Self::Output(None)),
             (".output", Some("off")) => Ok(Self::Output(Some("/dev/null".into()))),
@@ -116,6 +121,24 @@ impl DotCommand {
     }
 }
 
+/// Removes the semicolon that people add out of habit, unless it is a delimiter.
+fn trim_semicolon(line: &str) -> &str {
+    let words = Vec::from_iter(line.split_whitespace());
+    match words[..] {
+        [.., ".separator" | "--colsep", ";"] => line,
+        _ => line.trim_end_matches(';'),
+    }
+}
+
+fn parse_delimiter(text: Option<&str>) -> Result<char, String> {
+    let delimiter = match text {
+        Some("\\t") => Some('\t'),
+        text => text.and_then(|text| text.parse().ok()),
+    };
+    let valid = delimiter.filter(|delimiter| !matches!(delimiter, '"' | '\r' | '\n'));
+    valid.ok_or_else(|| "a delimiter is \\t, or one character other than \"".to_owned())
+}
+
 fn switch(name: &str, value: Option<&str>) -> Result<bool, String> {
     match value.map(str::to_ascii_lowercase).as_deref() {
         Some("on") => Ok(true),
@@ -128,14 +151,21 @@ fn parse_import(mut words: Words<'_>) -> Result<Import, String> {
     let mut import = Import::default();
     while let Some((option, position)) = words.take_option() {
         match option.trim_start_matches('-') {
-            "csv" => import.is_csv = true,
+            "csv" => import.delimiter = import.delimiter.or(Some(',')),
+            "colsep" => import.delimiter = Some(parse_delimiter(words.take(position).as_deref())?),
+            "encoding" => {
+                let name = words.take(position).unwrap_or_default();
+                let encoding = name.parse::<Encoding>();
+                import.encoding = Some(encoding.map_err(|error| error.to_string())?);
+            }
+            "no-quotes" => import.no_quotes = true,
             "no-header" => import.no_header = true,
             "skip" => {
                 let lines = words.take(position).and_then(|lines| lines.parse().ok());
                 import.skip = lines.ok_or("--skip needs a number of lines")?;
             }
             _ => {
-                let known = "--csv, --skip or --no-header";
+                let known = "--csv, --colsep, --no-quotes, --encoding, --skip or --no-header";
                 return Err(format!("unknown option {option}: expected {known}"));
             }
         }
@@ -190,10 +220,25 @@ mod tests {
                     file: "a".into(),
                     table: "t".to_owned(),
                     skip: 2,
-                    is_csv: true,
+                    delimiter: Some(','),
                     no_header: true,
+                    ..Import::default()
                 }),
             ),
+            (
+                ".import --no-quotes --encoding latin1 a t --colsep ;",
+                DotCommand::Import(Import {
+                    file: "a".into(),
+                    table: "t".to_owned(),
+                    delimiter: Some(';'),
+                    no_quotes: true,
+                    encoding: Some("windows-1252".parse().unwrap()),
+                    ..Import::default()
+                }),
+            ),
+            (".separator ;", DotCommand::Separator(';')),
+            (".separator ' ';", DotCommand::Separator(' ')),
+            (r#".separator "\t""#, DotCommand::Separator('\t')),
             (
                 r#".read "C:\new\a.sql""#,
                 DotCommand::Read(r"C:\new\a.sql".into()),
@@ -218,7 +263,9 @@ mod tests {
     fn errors_describe_the_valid_input() {
         for (line, fragment) in [
             (".tabels", ".help lists the commands"),
-            (".mode html", "table, csv, json, line"),
+            (".mode html", "table, csv, tabs, json, line"),
+            (".separator ||", "one character"),
+            (".import --encoding ansi a t", "unknown encoding"),
             (".consistency high", "linearizable"),
             (".timer", "on or off"),
             (".read", "needs a file"),

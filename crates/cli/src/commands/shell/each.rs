@@ -27,6 +27,9 @@ pub(super) fn run(client: Client, arguments: &ShellArguments) -> Result<(), Stri
     for rows in combine(results) {
         let text = arguments.format().lay_out(&rows, Layout::default());
         terminal::out(&text).map_err(|error| error.to_string())?;
+        if let Some(warning) = arguments.format().find_loss(&rows) {
+            terminal::note(&warning);
+        }
     }
     outcome
 }

@@ -1,6 +1,6 @@
 //! The output formats of the shell.
 //!
-//! `table` and `line` are for people, and escape control characters. `csv` and `json` are for
+//! `table` and `line` are for people, and escape control characters. The others are for
 //! programs. Every format prints a float with enough digits to identify it, and every byte of a
 //! BLOB: as a SQL literal for people, and in base64 for programs.
 
@@ -28,6 +28,8 @@ pub(crate) enum Format {
     Table,
     /// RFC 4180 with a header; NULL is an empty field
     Csv,
+    /// Like csv, with tabs
+    Tabs,
     /// An array of objects, one per row
     Json,
     /// One line per value, as name = value
@@ -42,6 +44,8 @@ const COLUMN_WIDTH_MIN: usize = 20;
 pub(super) struct Layout {
     /// Whether a table and CSV begin with the column names.
     pub(super) headers: bool,
+    /// The delimiter that `.mode` or `.separator` has chosen. It also applies to `.import`.
+    pub(super) delimiter: Option<char>,
     /// The width of the terminal, if the output goes to one.
     pub(super) width: Option<u16>,
 }
@@ -50,6 +54,7 @@ impl Default for Layout {
     fn default() -> Self {
         Self {
             headers: true,
+            delimiter: None,
             width: None,
         }
     }
@@ -60,9 +65,34 @@ impl Format {
         match self {
             Self::Table => "table",
             Self::Csv => "csv",
+            Self::Tabs => "tabs",
             Self::Json => "json",
             Self::Line => "line",
         }
+    }
+
+    /// Returns the delimiter of a format that `.import` can read.
+    pub(super) const fn delimiter(self) -> Option<char> {
+        match self {
+            Self::Csv => Some(','),
+            Self::Tabs => Some('\t'),
+            Self::Table | Self::Json | Self::Line => None,
+        }
+    }
+
+    /// Returns a warning if these rows have a BLOB that an import of the output would take for
+    /// text.
+    pub(super) fn find_loss(self, result: &Rows) -> Option<String> {
+        self.delimiter()?;
+        let mut values = result
+            .values
+            .iter()
+            .flat_map(|row| row.iter().zip(&result.columns));
+        let (_, column) = values.find(|(value, _)| matches!(value, Value::Blob(_)))?;
+        Some(format!(
+            "warning: BLOBs, first in the column {column:?}, were written as base64, which an \
+             import stores as text; use .dump to keep them, or select their hex()\n"
+        ))
     }
 
     #[cfg(test)]
@@ -78,7 +108,8 @@ impl Format {
         }
         match self {
             Self::Table => table(columns, rows, layout),
-            Self::Csv => csv(columns, rows, layout),
+            Self::Csv => csv(columns, rows, layout, ','),
+            Self::Tabs => csv(columns, rows, layout, '\t'),
             Self::Json => json(columns, rows),
             Self::Line => line(columns, rows),
         }
@@ -150,23 +181,24 @@ fn table(columns: &[String], rows: &[Vec<Value>], layout: Layout) -> String {
     format!("{table}\n")
 }
 
-fn csv(columns: &[String], rows: &[Vec<Value>], layout: Layout) -> String {
+fn csv(columns: &[String], rows: &[Vec<Value>], layout: Layout, default: char) -> String {
+    let delimiter = layout.delimiter.unwrap_or(default);
     let mut text = String::new();
     if layout.headers {
-        csv_row(&mut text, columns.iter().cloned());
+        csv_row(&mut text, delimiter, columns.iter().cloned());
     }
     for row in rows {
-        csv_row(&mut text, row.iter().map(plain));
+        csv_row(&mut text, delimiter, row.iter().map(plain));
     }
     text
 }
 
-fn csv_row(text: &mut String, fields: impl Iterator<Item = String>) {
+fn csv_row(text: &mut String, delimiter: char, fields: impl Iterator<Item = String>) {
     for (index, field) in fields.enumerate() {
         if index > 0 {
-            text.push(',');
+            text.push(delimiter);
         }
-        if field.contains([',', '"', '\n', '\r']) {
+        if field.contains([delimiter, '"', '\n', '\r']) {
             text.push('"');
             text.push_str(&field.replace('"', "\"\""));
             text.push('"');
@@ -299,8 +331,8 @@ mod tests {
     #[test]
     fn wide_rows_fit_the_terminal_and_lose_nothing() {
         let layout = Layout {
-            headers: true,
             width: Some(60),
+            ..Layout::default()
         };
         let long = string(&"x".repeat(50));
         for (count, is_table) in [(2, true), (3, false)] {

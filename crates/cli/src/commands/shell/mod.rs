@@ -9,6 +9,7 @@ mod arguments;
 mod command;
 mod completion;
 mod connection;
+mod dump;
 mod each;
 mod error;
 mod format;
@@ -17,8 +18,8 @@ mod import;
 mod interrupt;
 mod level;
 mod link;
+mod parts;
 mod plan;
-mod read;
 mod session;
 mod stateless;
 mod statements;
@@ -26,6 +27,7 @@ mod words;
 
 pub(crate) use arguments::ShellArguments;
 
+use crate::commands::files;
 use crate::exit::Exit;
 use crate::output::terminal;
 use completion::Completion;
@@ -74,6 +76,7 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         format: arguments.format(),
         layout: Layout::default(),
         level: arguments.level,
+        encoding: arguments.encoding,
         timer: false,
         depth: 0,
     };
@@ -83,7 +86,8 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         terminal::note(&format!("sqlrep shell, {target}; .help lists commands\n"));
         interactive(&mut session, completion)
     } else {
-        session.script(io::stdin().lock()).map(drop)
+        let script = files::decode(io::stdin().lock(), arguments.encoding);
+        session.script(script).map(drop)
     };
     if done.is_ok() && session.node.in_transaction() {
         terminal::note("warning: rolling back the open transaction\n");
@@ -151,7 +155,7 @@ fn prompt<N: Node>(
         session.interrupts.reset();
         let width = editor.dimensions().map(|(columns, _)| columns);
         session.layout.width = width.filter(|_| io::stdout().is_terminal());
-        match session.line(&line, 1, &mut pending) {
+        match session.line(&line, &mut pending) {
             Ok(Next::Quit) => return Ok(()),
             Ok(Next::Continue) => {}
             Err(error) => {

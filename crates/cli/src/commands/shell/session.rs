@@ -5,20 +5,24 @@
 
 use super::command::{DotCommand, HELP};
 use super::connection::Connection;
+use super::dump::{self, HeldDump};
 use super::error::ShellError;
 use super::format::{Format, Layout, Rows};
 use super::import::Import;
-use super::interrupt::Interrupts;
+use super::interrupt::{Interrupts, Running};
 use super::level::Level;
+use super::parts::Parts;
+use super::plan;
 use super::statements::{Part, Statements};
-use super::{plan, read};
 use crate::client::{Client, ClientError};
 use crate::commands::files::FileError;
 use crate::commands::{files, status};
 use crate::output::readable::Units;
+use crate::output::terminal;
 use rusqlite::types::Value;
 use sqlrep_env::Clock;
-use sqlrep_script::{Lines, ScriptError, cast_invalid_text};
+use sqlrep_lexer::terminator;
+use sqlrep_script::{Encoding, ScriptError};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -48,6 +52,7 @@ pub(super) trait Node {
     /// Writes these tables as SQL, or all tables if the list is empty.
     fn dump(&mut self, tables: &[String], out: &mut dyn Write) -> Result<(), ShellError>;
     fn restore(&self, file: &Path) -> Result<(), FileError>;
+    fn load(&self, dump: &mut dyn Read) -> Result<(), FileError>;
     fn import(&mut self, import: &Import) -> Result<(), ShellError>;
 }
 
@@ -110,6 +115,10 @@ impl Node for Connection<Client> {
         files::restore(self.link(), file)
     }
 
+    fn load(&self, dump: &mut dyn Read) -> Result<(), FileError> {
+        files::load_dump(self.link(), dump)
+    }
+
     fn import(&mut self, import: &Import) -> Result<(), ShellError> {
         import.run(self)
     }
@@ -137,52 +146,48 @@ pub(super) struct Session<'a, N> {
     pub(super) format: Format,
     pub(super) layout: Layout,
     pub(super) level: Level,
+    /// The encoding of the files that `.read` and `.import` read.
+    pub(super) encoding: Option<Encoding>,
     pub(super) timer: bool,
     pub(super) depth: usize,
 }
 
 impl<N: Node> Session<'_, N> {
-    /// Adds the line of input that has this number, and runs the statements and dot commands that
-    /// it completes.
+    /// Adds a line from the prompt, and runs the statements and dot commands that it completes.
     pub(super) fn line(
         &mut self,
         line: &str,
-        number: u64,
         pending: &mut Statements,
     ) -> Result<Next, ShellError> {
-        // Taking a statement moves the pending input after it, so a long line is added in chunks.
-        for chunk in line.split_inclusive(';').chain(["\n"]) {
-            pending.push(chunk);
-            while let Some(part) = pending.pop() {
-                if self.part(&part, number)? == Next::Quit {
-                    return Ok(Next::Quit);
-                }
+        for part in pending.push_line(line) {
+            if self.part(&part, 1)? == Next::Quit {
+                return Ok(Next::Quit);
             }
         }
         Ok(Next::Continue)
     }
 
+    /// Marks the start of work that Ctrl-C can cancel.
+    fn begin(&self) -> Result<Running, ShellError> {
+        self.interrupts.begin().ok_or_else(|| {
+            let text = "interrupted between two statements; the earlier one has completed";
+            ShellError::Command(text.to_owned())
+        })
+    }
+
     /// Runs a statement or dot command that ends in this line.
     fn part(&mut self, part: &Part, last_line: u64) -> Result<Next, ShellError> {
-        let interrupted = || {
-            ShellError::Command(
-                "interrupted between two statements; the earlier one has completed".to_owned(),
-            )
-        };
-        let _running = self.interrupts.begin().ok_or_else(interrupted)?;
+        let _running = self.begin()?;
         match part {
             Part::Command(command) => {
                 self.command(DotCommand::parse(command).map_err(ShellError::Command)?)
             }
-            Part::Statement(sql) => {
-                let line = last_line.saturating_sub(sql.matches('\n').count() as u64);
-                match self.run(&cast_invalid_text(sql, line)?) {
-                    Err(ShellError::Sql(message)) if self.depth > 0 => {
-                        Err(ShellError::Sql(format!("line {last_line}: {message}")))
-                    }
-                    result => result.map(|()| Next::Continue),
+            Part::Statement(sql) => match self.run(sql) {
+                Err(ShellError::Sql(message)) if self.depth > 0 => {
+                    Err(ShellError::Sql(format!("line {last_line}: {message}")))
                 }
-            }
+                result => result.map(|()| Next::Continue),
+            },
         }
     }
 
@@ -198,17 +203,29 @@ impl<N: Node> Session<'_, N> {
 
     /// Runs a script until its first error. The last statement needs no semicolon.
     pub(super) fn script(&mut self, script: impl Read) -> Result<Next, ShellError> {
-        let (mut pending, mut number) = (Statements::default(), 0);
-        for line in Lines::new(script) {
-            number += 1;
-            if self.line(&line?, number, &mut pending)? == Next::Quit {
+        let mut parts = Parts::new(script).peekable();
+        while let Some(next) = parts.next().transpose()? {
+            if !self.node.in_transaction()
+                && let Some(dump) = HeldDump::take(&next, &mut parts)?
+            {
+                self.run_dump(dump)?;
+            } else if self.part(&next.part, next.last_line)? == Next::Quit {
                 return Ok(Next::Quit);
             }
         }
-        match pending.rest() {
-            Some(rest) => self.part(&Part::Statement(rest), number),
-            None => Ok(Next::Continue),
+        Ok(Next::Continue)
+    }
+
+    fn run_dump(&mut self, mut dump: HeldDump) -> Result<(), ShellError> {
+        if dump.needs_load {
+            let _running = self.begin()?;
+            return Ok(self.node.load(&mut dump.text)?);
         }
+        for next in Parts::new(dump.text) {
+            let next = next?;
+            self.part(&next.part, next.last_line)?;
+        }
+        Ok(())
     }
 
     /// Runs a statement and prints its results.
@@ -220,6 +237,9 @@ impl<N: Node> Session<'_, N> {
         layout.width = layout.width.filter(|_| self.file.is_none());
         let tree = plan::tree(statement, &rows).filter(|_| self.format == Format::Table);
         self.print(&tree.unwrap_or_else(|| self.format.lay_out(&rows, layout)))?;
+        if let Some(warning) = self.format.find_loss(&rows) {
+            terminal::note(&warning);
+        }
         if self.timer {
             self.print(&format!("{:.3} ms\n", took.as_secs_f64() * 1000.0))?;
         }
@@ -256,14 +276,22 @@ impl<N: Node> Session<'_, N> {
                 self.file = Some(File::create(&path).map_err(failed)?);
             }
             DotCommand::Indexes(table) => {
-                self.print_first_column(INDEXES, &[table.as_deref().unwrap_or("%")])?;
+                self.print_first_column(INDEXES, &[table.as_deref().unwrap_or("%")], |_| "\n")?;
             }
             DotCommand::Restore(file) => self.outside_transaction()?.restore(&file)?,
-            DotCommand::Import(import) => self.outside_transaction()?.import(&import)?,
+            DotCommand::Import(mut import) => {
+                import.delimiter = import.delimiter.or(self.layout.delimiter);
+                import.encoding = import.encoding.or(self.encoding);
+                self.outside_transaction()?.import(&import)?;
+            }
             DotCommand::Consistency(None) => self.print(&format!("{}\n", self.level.name()))?,
             DotCommand::Consistency(Some(level)) => self.level = level,
             DotCommand::Mode(None) => self.print(&format!("{}\n", self.format.name()))?,
-            DotCommand::Mode(Some(format)) => self.format = format,
+            DotCommand::Mode(Some(format)) => {
+                self.format = format;
+                self.layout.delimiter = format.delimiter().or(self.layout.delimiter);
+            }
+            DotCommand::Separator(delimiter) => self.layout.delimiter = Some(delimiter),
             DotCommand::Timer(on) => self.timer = on,
             DotCommand::Extensions => {
                 let extensions = self.node.extensions()?;
@@ -277,9 +305,11 @@ impl<N: Node> Session<'_, N> {
                 let status = self.node.status()?;
                 self.print(&status)?;
             }
-            DotCommand::Tables => self.print_first_column(TABLES, &[])?,
-            DotCommand::Schema(None) => self.print_first_column(SCHEMA, &[])?,
-            DotCommand::Schema(Some(table)) => self.print_first_column(SCHEMA_OF, &[&table])?,
+            DotCommand::Tables => self.print_first_column(TABLES, &[], |_| "\n")?,
+            DotCommand::Schema(None) => self.print_first_column(SCHEMA, &[], terminator)?,
+            DotCommand::Schema(Some(table)) => {
+                self.print_first_column(SCHEMA_OF, &[&table], terminator)?
+            }
         }
         Ok(Next::Continue)
     }
@@ -296,15 +326,17 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Runs a query on [`OBJECTS`], and prints the first column of each row as plain text,
-    /// regardless of the output format.
-    fn print_first_column(&mut self, sql: &str, parameters: &[&str]) -> Result<(), ShellError> {
+    /// regardless of the output format. `ending` returns what follows a text.
+    fn print_first_column(
+        &mut self,
+        sql: &str,
+        parameters: &[&str],
+        ending: fn(&str) -> &'static str,
+    ) -> Result<(), ShellError> {
         let sql = format!("{OBJECTS} {sql}");
         for row in self.node.execute(&sql, parameters, self.level)?.values {
             if let Some(Value::Text(text)) = row.first() {
-                self.print(&format!(
-                    "{}\n",
-                    crate::output::terminal::escape_control(text)
-                ))?;
+                self.print(&(terminal::escape_control(text) + ending(text)))?;
             }
         }
         Ok(())
@@ -315,17 +347,17 @@ impl<N: Node> Session<'_, N> {
         if self.depth >= READ_DEPTH_MAX {
             return Err(invalid(".read commands are nested too deeply".to_owned()));
         }
-        if !self.node.in_transaction() && read::needs_load(path) {
+        if !self.node.in_transaction() && self.encoding.is_none() && dump::needs_load(path) {
             self.node.restore(path)?;
             return Ok(Next::Continue);
         }
         let file = File::open(path).map_err(|error| invalid(error.to_string()))?;
         self.depth += 1;
-        let done = self.script(file);
+        let done = self.script(files::decode(file, self.encoding));
         self.depth -= 1;
         done.map_err(|error| match error {
-            ShellError::Script(ScriptError::NotText { what }) if what.contains("SQLite") => {
-                invalid(format!("{error}; .restore replaces the database with it"))
+            ShellError::Script(ScriptError::Nul { line: 1 }) => {
+                invalid(format!("{error}; .restore loads a SQLite file"))
             }
             ShellError::Sql(_) | ShellError::Script(_) => invalid(error.to_string()),
             other => other,
@@ -358,11 +390,11 @@ const TABLES: &str = r"
     WHERE type IN ('table', 'view') AND tbl_name NOT LIKE 'sqlite\_%' ESCAPE '\' ORDER BY 1";
 
 const SCHEMA: &str = r"
-    SELECT sql || ';' FROM objects WHERE sql IS NOT NULL AND tbl_name NOT LIKE 'sqlite\_%' ESCAPE '\'
+    SELECT sql FROM objects WHERE sql IS NOT NULL AND tbl_name NOT LIKE 'sqlite\_%' ESCAPE '\'
     ORDER BY is_temp, tbl_name, type DESC, name";
 
 const SCHEMA_OF: &str = "
-    SELECT sql || ';' FROM objects WHERE sql IS NOT NULL AND lower(tbl_name) = lower(?)
+    SELECT sql FROM objects WHERE sql IS NOT NULL AND lower(tbl_name) = lower(?)
     ORDER BY is_temp, type DESC, name";
 
 /// Finds a table or view that a dump can contain.

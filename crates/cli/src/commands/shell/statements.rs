@@ -40,6 +40,17 @@ impl Statements {
         self.text.push_str(text);
     }
 
+    /// Adds a line without its line ending, and returns the parts that it completes.
+    pub(crate) fn push_line(&mut self, line: &str) -> Vec<Part> {
+        let mut parts = Vec::new();
+        // Taking a statement moves the pending input after it, so a long line is added in chunks.
+        for chunk in line.split_inclusive(';').chain(["\n"]) {
+            self.push(chunk);
+            parts.extend(std::iter::from_fn(|| self.pop()));
+        }
+        parts
+    }
+
     /// Returns the next complete part. A dot command is complete at the end of its line.
     pub(crate) fn pop(&mut self) -> Option<Part> {
         while let Some(&byte) = self.text.as_bytes().get(self.scanned) {

@@ -1,5 +1,6 @@
 //! The arguments of `.import`.
 
+use sqlrep_script::Encoding;
 use std::path::PathBuf;
 
 /// The arguments of `.import`.
@@ -9,8 +10,11 @@ pub(crate) struct Import {
     pub(crate) table: String,
     /// Number of lines to skip at the start of the file.
     pub(crate) skip: u64,
-    /// Whether the delimiter is a comma, instead of being detected.
-    pub(crate) is_csv: bool,
+    /// The delimiter, if the user has chosen one.
+    pub(crate) delimiter: Option<char>,
+    /// Whether `"` is an ordinary character.
+    pub(crate) no_quotes: bool,
+    pub(crate) encoding: Option<Encoding>,
     /// Whether the first row is data, even if it contains column names.
     pub(crate) no_header: bool,
 }

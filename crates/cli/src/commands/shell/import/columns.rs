@@ -8,6 +8,7 @@
 //! | anything else | an error, because either guess could misplace values |
 
 use super::database::Database;
+use super::names::make_distinct;
 use super::{Import, ShellError};
 use rusqlite::types::Value;
 use sqlrep_lexer::quote;
@@ -24,6 +25,8 @@ pub(super) struct Mapping {
     pub(super) definition: Option<String>,
     /// Whether the first row is assumed to be data, although it could be a title or a header.
     pub(super) may_have_title: bool,
+    /// What the user should know about the columns of a new table.
+    pub(super) warnings: Vec<String>,
 }
 
 struct Column {
@@ -45,13 +48,19 @@ impl Mapping {
                 true => Err(ShellError::Command(format!(
                     "no such table: {table}; create it, because the file has no column names"
                 ))),
-                false => Ok(Self::for_new_table(file.header())),
+                false => Ok(Self::for_new_table(file.header(), file.delimiter())),
             };
         }
         let names: Vec<String> = columns.iter().map(|it| simplify(&it.name)).collect();
         let is_name = |field: &String| !field.is_empty() && names.contains(&simplify(field));
-        if !import.no_header && file.header().iter().any(is_name) {
-            return Self::by_name(file.header(), &columns, table).map_err(ShellError::Command);
+        // An earlier import of the same header may have created the table.
+        let distinct = make_distinct(file.header());
+        let header = match distinct.iter().all(is_name) {
+            true => &distinct[..],
+            false => file.header(),
+        };
+        if !import.no_header && header.iter().any(is_name) {
+            return Self::by_name(header, &columns, table).map_err(ShellError::Command);
         }
         let mut mapping = Self {
             may_have_title: !import.no_header && import.skip == 0,
@@ -63,9 +72,10 @@ impl Mapping {
         if !file.treat_header_as_data(mapping.columns.len()) {
             return Err(ShellError::Command(format!(
                 "the first row isn't a header for table {table}, and has {} field(s) instead of {}; \
-                 use --skip N to skip a title",
+                 use --skip N to skip a title, or --colsep if the delimiter isn't {:?}",
                 file.header().len(),
-                mapping.columns.len()
+                mapping.columns.len(),
+                file.delimiter()
             )));
         }
         Ok(mapping)
@@ -78,12 +88,32 @@ impl Mapping {
         }
     }
 
-    fn for_new_table(header: &[String]) -> Self {
+    fn for_new_table(header: &[String], delimiter: char) -> Self {
+        let names = make_distinct(header);
+        let mut warnings = Vec::new();
+        let renamed = names.iter().zip(header).filter(|(new, old)| new != old);
+        let renamed = Vec::from_iter(renamed.map(|(new, _)| quote(new)));
+        if !renamed.is_empty() {
+            warnings.push(format!(
+                "columns with repeated or empty names were named {}; if the first row is a title, \
+                 import the file with --skip N instead",
+                renamed.join(", ")
+            ));
+        }
+        if let [name] = header
+            && name.contains([',', ';', '\t', '|'])
+        {
+            warnings.push(format!(
+                "the file was imported as one column; use --colsep if its delimiter isn't \
+                 {delimiter:?}"
+            ));
+        }
         let define = |name: &String| format!("{} TEXT", quote(name));
-        let definitions: Vec<String> = header.iter().map(define).collect();
+        let definitions: Vec<String> = names.iter().map(define).collect();
         Self {
-            columns: header.iter().cloned().zip(0..).collect(),
+            columns: names.into_iter().zip(0..).collect(),
             definition: Some(format!("({})", definitions.join(", "))),
+            warnings,
             ..Self::default()
         }
     }

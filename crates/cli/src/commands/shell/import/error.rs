@@ -11,6 +11,16 @@ pub(super) fn with_prefix(prefix: &str, error: ShellError) -> ShellError {
 pub(super) fn file_error(error: ScriptError) -> ShellError {
     let hint = match error {
         ScriptError::Fields { expected: 1, .. } => "; use --skip N if the file begins with a title",
+        ScriptError::AmbiguousDelimiter { .. } => {
+            "; choose one with --csv or --colsep CHARACTER, or use --skip N if the file begins \
+             with a title"
+        }
+        ScriptError::Open { .. }
+        | ScriptError::TextAfterQuote { .. }
+        | ScriptError::TooLong { .. } => {
+            "; double each \" inside a quoted field, or use --no-quotes if the file doesn't quote \
+             its fields"
+        }
         _ => "",
     };
     ShellError::Command(format!("{error}{hint}"))

@@ -18,6 +18,7 @@ mod columns;
 mod database;
 mod error;
 mod insert;
+mod names;
 mod review;
 
 pub(super) use arguments::Import;
@@ -57,7 +58,9 @@ impl Import {
     ) -> Result<(), ShellError> {
         let mut options = TableOptions::default();
         options.skip_lines = self.skip;
-        options.delimiter = self.is_csv.then_some(b',');
+        options.delimiter = self.delimiter;
+        options.no_quotes = self.no_quotes;
+        options.encoding = self.encoding;
         let mut table = Table::with_options(file, options).map_err(file_error)?;
         let mapping = Mapping::find(database, self, &mut table)?;
         let mut batches = Batches::new(table, &mapping, progress, batch_bytes);
@@ -79,6 +82,9 @@ impl Import {
                 "the first row names no column of {}, so it was imported as data",
                 self.table
             ));
+        }
+        for warning in &mapping.warnings {
+            database.warn(warning);
         }
         for warning in batches.review().warnings() {
             database.warn(&warning);

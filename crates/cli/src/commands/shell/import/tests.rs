@@ -151,10 +151,32 @@ fn a_first_row_without_column_names_is_unchanged_data() {
 #[test]
 fn options_skip_lines_and_select_commas() {
     let mut options = into_t();
-    (options.skip, options.is_csv) = (2, true);
+    (options.skip, options.delimiter) = (2, Some(','));
     let titled = import_as("CREATE TABLE t (a, b)", "Title\n\nb,a\n1,2\n", &options);
     assert_rows(&titled, &["'2' '1'"], "");
-    assert_rows(&import_as("", "\n\na;b\n1;2\n", &options), &["'1;2'"], "");
+    let single = import_as("", "\n\na;b\n1;2\n", &options);
+    assert_rows(&single, &["'1;2'"], "as one column");
+}
+
+#[test]
+fn repeated_and_empty_names_are_numbered() {
+    let (csv, row) = ("a,A,\n1,2,3\n", "'1' '2' '3'");
+    assert_rows(&import("", csv), &[row], r#"named "a_1", "A_2", "?""#);
+    let again = import(r#"CREATE TABLE t (a_1, A_2, "?")"#, csv);
+    assert_rows(&again, &[row], "");
+}
+
+#[test]
+fn a_doubtful_file_is_rejected_with_the_option_that_reads_it() {
+    for (csv, option) in [
+        ("a,red;blue\nb,tan;gray\n", "--colsep"),
+        ("a\tb\n\"Slow\" Train\t1\n", "--no-quotes"),
+        ("a\tb\n\"Slow Train\t1\n", "--no-quotes"),
+    ] {
+        let imported = import("", csv);
+        assert!(imported.error.contains(option), "{imported:?}");
+        assert_eq!(imported.rows, None);
+    }
 }
 
 #[test]

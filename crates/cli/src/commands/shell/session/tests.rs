@@ -39,7 +39,8 @@ impl Node for &MockNode {
     }
 
     fn in_transaction(&self) -> bool {
-        let requests = self.0.borrow();
+        let mut requests = self.0.borrow().clone();
+        requests.retain(|(text, _)| !text.starts_with("load "));
         let last = |word: &str| requests.iter().rposition(|(text, _)| text.contains(word));
         last("BEGIN") > last("COMMIT").max(last("ROLLBACK"))
     }
@@ -69,6 +70,11 @@ impl Node for &MockNode {
         self.record("restore", file)
     }
 
+    fn load(&self, dump: &mut dyn Read) -> Result<(), FileError> {
+        let text = std::io::read_to_string(dump).unwrap();
+        self.record(&format!("load {text}"), Path::new(""))
+    }
+
     fn import(&mut self, import: &Import) -> Result<(), ShellError> {
         Ok(self.record(&format!("import into {}", import.table), &import.file)?)
     }
@@ -88,6 +94,7 @@ fn session<'a>(
         format: Format::Csv,
         layout: Layout::default(),
         level: Level::Weak,
+        encoding: None,
         timer: false,
         depth: 0,
     }
@@ -210,7 +217,10 @@ fn read_decodes_files_as_a_load_does() {
     let wide: Vec<u8> = wide.flat_map(u16::to_le_bytes).collect();
     for (bytes, request) in [
         (&wide[..], r#"["SELECT 'é';"]"#),
-        (b"SELECT'\xe9';", r#"["SELECT CAST(X'E9' AS TEXT) ;"]"#),
+        (
+            b"INSERT INTO t VALUES('\xe9');",
+            r#"["INSERT INTO t VALUES( CAST(X'E9' AS TEXT) );"]"#,
+        ),
         (b"PRAGMA writable_schema=ON; INSERT INTO x;", "restore"),
     ] {
         assert_eq!(read_file(bytes), (String::new(), vec![request.to_owned()]));
@@ -223,11 +233,46 @@ fn errors_of_read_name_the_file() {
         (&b"-- tables\rCREATE TABLE t (x);\r"[..], "the file uses CR"),
         (b"\nSELECT bad;", "line 2: no such table"),
         (b"\nSELECT caf\xe9\n;", "line 2: invalid UTF-8"),
-        (b"SQLite format 3\0", "expected a text file"),
+        (b"\nSELECT 'caf\xe9';", "line 2: invalid UTF-8"),
+        (b"SQLite format 3\0", "line 1: unexpected NUL"),
     ] {
         let (error, _) = read_file(bytes);
         assert!(error.contains(&format!("file.sql: {cause}")), "{error}");
     }
+}
+
+const DUMP_START: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
+
+#[test]
+fn a_dump_that_a_connection_cannot_run_is_loaded_with_its_line_numbers() {
+    let schema = "PRAGMA writable_schema=ON;\n\nDELETE\nFROM x;PRAGMA writable_schema=OFF;";
+    let large = format!("INSERT INTO t VALUES('{}');", "x".repeat(1 << 20));
+    for dump in [
+        format!("{DUMP_START}{schema}\nCOMMIT;"),
+        format!("{DUMP_START}{large}\nCOMMIT;"),
+        schema.to_owned(),
+    ] {
+        let (out, end, requests) = shell(&format!("SELECT 1;\n{dump}\nSELECT 2;"));
+        assert_eq!((&*out, end.unwrap()), ("x\n1\nx\n2\n", Next::Continue));
+        assert_eq!(requests.len(), 3);
+        assert!(requests[1].0 == format!("load \n{dump}"), "{dump:.80}");
+    }
+}
+
+#[test]
+fn any_other_dump_runs_on_the_connection() {
+    for (middle, printed) in [
+        ("DELETE FROM t;", ""),
+        ("PRAGMA writable_schema=ON; SELECT 1;", "x\n1\n"),
+        ("PRAGMA writable_schema=ON; .mode", "csv\n"),
+        ("PRAGMA writable_schema=ON; DELETE FROM t RETURNING x;", ""),
+    ] {
+        let (out, end, requests) = shell(&format!("{DUMP_START}{middle}\nCOMMIT;"));
+        assert_eq!((&*out, end.unwrap()), (printed, Next::Continue));
+        assert_eq!(requests.len(), 3 + middle.matches(';').count(), "{middle}");
+    }
+    let (error, _) = read_file(format!("{DUMP_START}\nDELETE FROM bad;").as_bytes());
+    assert!(error.ends_with("line 4: no such table: bad"), "{error}");
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! Streams the statements and dot commands of a script.
+
+use super::statements::{Part, Statements};
+use sqlrep_script::{Lines, ScriptError, cast_invalid_text};
+use std::collections::VecDeque;
+use std::io::Read;
+
+/// A part of a script, with the number of the line in which it ends.
+pub(super) struct Located {
+    pub(super) part: Part,
+    pub(super) last_line: u64,
+}
+
+/// An iterator that reads no further than the line in which a part ends, because the program that
+/// writes the script may be waiting for a result. The last statement needs no semicolon.
+pub(super) struct Parts<R: Read> {
+    lines: Lines<R>,
+    /// The number of the latest line.
+    line: u64,
+    pending: Statements,
+    /// The parts that end in the latest line, and haven't been returned yet.
+    complete: VecDeque<Part>,
+}
+
+impl<R: Read> Parts<R> {
+    pub(super) fn new(script: R) -> Self {
+        Self {
+            lines: Lines::new(script),
+            line: 0,
+            pending: Statements::default(),
+            complete: VecDeque::new(),
+        }
+    }
+
+    fn read_part(&mut self) -> Result<Option<Located>, ScriptError> {
+        while self.complete.is_empty() {
+            let Some(line) = self.lines.next().transpose()? else {
+                self.complete
+                    .extend(self.pending.rest().map(Part::Statement));
+                break;
+            };
+            self.line += 1;
+            self.complete.extend(self.pending.push_line(&line));
+        }
+        let part = match self.complete.pop_front() {
+            Some(Part::Statement(sql)) => {
+                let first_line = first_line(&sql, self.line);
+                Part::Statement(cast_invalid_text(&sql, first_line)?.into_owned())
+            }
+            Some(command) => command,
+            None => return Ok(None),
+        };
+        let last_line = self.line;
+        Ok(Some(Located { part, last_line }))
+    }
+}
+
+impl<R: Read> Iterator for Parts<R> {
+    type Item = Result<Located, ScriptError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.read_part().transpose()
+    }
+}
+
+/// Returns the line in which a statement begins.
+pub(super) fn first_line(sql: &str, last_line: u64) -> u64 {
+    last_line.saturating_sub(sql.matches('\n').count() as u64)
+}
