@@ -3,110 +3,23 @@
 //
 // `cargo xtask console` passes the HTTP address (host:port) of a node in a cluster of three, the
 // address of a single node with the users of users.json and a continuous backup, and optionally a
-// path for a screenshot. The script fails at the first failed assertion.
+// path for a screenshot. The script fails at the first failed assertion. Its last test kills the
+// cluster's leader.
 
 import assert from "node:assert/strict";
-import { readFile } from "node:fs/promises";
-import { createRequire } from "node:module";
+import * as refreshing from "./refreshing.mjs";
+import * as reports from "./reports.mjs";
+import {
+  browser,
+  clusterAddress,
+  failures,
+  MARKUP,
+  open,
+  protectedAddress,
+  screenshot,
+} from "./user.mjs";
 
-const { chromium } = /** @type {typeof import("playwright-core")} */ (
-  createRequire(`${process.env.NODE_PATH}/`)("playwright-core")
-);
-
-const [clusterAddress = "", protectedAddress = "", screenshot] = process.argv.slice(2);
-const MARKUP = "<img src=x onerror=\"document.title='taken'\">";
-
-const browser = await chromium.launch({
-  executablePath: process.env.CHROMIUM,
-  args: [
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-  ],
-});
-
-/** Uncaught errors, violations of the Content Security Policy, and requests to other hosts. */
-const failures = /** @type {string[]} */ ([]);
-
-/**
- * Opens the console in a new browser profile, and returns the actions of its user.
- * @param {string} address
- * @param {string} [username]
- */
-async function open(address, username) {
-  const origin = `http://${address}`;
-  const httpCredentials = username === undefined ? undefined : { username, password: "pw" };
-  const page = await browser.newPage({ viewport: { width: 1280, height: 800 }, httpCredentials });
-  page.on("request", (request) => {
-    if (!/^(data|blob):/.test(request.url()) && !request.url().startsWith(origin)) {
-      failures.push(request.url());
-    }
-  });
-  page.on("pageerror", (error) => failures.push(String(error)));
-  page.on("console", (message) => {
-    if (message.text().includes("Content Security Policy")) failures.push(message.text());
-  });
-  await page.goto(`${origin}/`);
-  assert.equal(page.url(), `${origin}/console/`);
-
-  /** @param {string} name */
-  const button = (name) => page.getByRole("button", { name, exact: true });
-
-  /** Runs SQL, and returns the text of the results. @param {string} sql */
-  async function run(sql) {
-    await page.getByRole("link", { name: "SQL", exact: true }).click();
-    await page.getByLabel("Statements").fill(sql);
-    await page.getByLabel("Statements").press("Control+Enter");
-    await page.locator("#results[aria-busy=false]").waitFor({ state: "attached" });
-    return page.locator("#results").innerText();
-  }
-
-  /** Runs SQL that must succeed, and returns the texts of all cells. @param {string} sql */
-  async function cells(sql) {
-    await run(sql);
-    assert.deepEqual(await page.locator("#results .bad").allInnerTexts(), [], sql);
-    return page.locator("#results td").allInnerTexts();
-  }
-
-  /**
-   * Performs an action that changes the table view, and returns the texts of its first column.
-   * @param {() => Promise<unknown>} action
-   */
-  async function browse(action) {
-    await page.locator("#rows").evaluate((rows) => rows.removeAttribute("aria-busy"));
-    await action();
-    await page.locator("#rows[aria-busy=false]").waitFor();
-    return page.locator("#rows td:first-child").allInnerTexts();
-  }
-
-  /** @param {string} name */
-  const openTable = (name) => browse(() => page.getByRole("link", { name, exact: true }).click());
-
-  /**
-   * @param {string} column
-   * @param {string} operator
-   * @param {string} [value]
-   */
-  async function filter(column, operator, value) {
-    await page.getByLabel("Filter column").selectOption({ label: column });
-    await page.getByLabel("Filter operator").selectOption(operator);
-    if (value !== undefined) await page.getByLabel("Filter value").fill(value);
-    return browse(() => button("Add filter").click());
-  }
-
-  /** Clicks a button, and returns the file that it downloads. @param {string} name */
-  async function download(name) {
-    const [file] = await Promise.all([page.waitForEvent("download"), button(name).click()]);
-    return readFile(await file.path());
-  }
-
-  return { page, button, run, cells, browse, openTable, filter, download };
-}
-
-/** @typedef {Awaited<ReturnType<typeof open>>} User */
+/** @typedef {import("./user.mjs").User} User */
 
 /** @param {User} user */
 async function resultsAreExact({ page, run, cells }) {
@@ -175,6 +88,8 @@ async function editorIsOneConnection({ page, run, cells }) {
   // Leaving the page releases the writer.
   await cells("BEGIN IMMEDIATE; DELETE FROM sales");
   await page.reload();
+  await state.getByText("its changes are gone: the page was left or reloaded").waitFor();
+  await page.getByRole("button", { name: "Continue" }).click();
   await page.getByLabel("Read consistency").selectOption("strong");
   assert.deepEqual(await cells(`INSERT INTO sales DEFAULT VALUES; ${COUNT}`), ["2"]);
 
@@ -196,6 +111,7 @@ async function historySurvivesAReload({ page, button, cells }) {
   await cells("SELECT 'older'");
   await cells("SELECT 'newer'");
   await page.reload();
+  await page.getByText("Database default").waitFor();
   const editor = page.getByLabel("Statements");
   await editor.fill("draft");
   for (const [key, text] of Object.entries({
@@ -211,6 +127,7 @@ async function historySurvivesAReload({ page, button, cells }) {
   assert.equal(await editor.inputValue(), "SELECT 'older'");
   await button("Clear history").click();
   await page.reload();
+  await page.getByText("Database default").waitFor();
   assert.equal(await page.locator("#history button").count(), 0);
 }
 
@@ -294,8 +211,8 @@ async function clusterIsShown({ page }) {
   assert.equal(await page.locator("#members tbody tr").count(), 3);
   assert.doesNotMatch(await page.locator("#members").innerText(), /unknown/);
   assert.match(await page.locator("#backups").innerText(), /Continuous backup\s+not configured/);
-  await page.waitForFunction(() => document.querySelectorAll("#charts path").length === 8);
-  assert.equal(await page.locator("#cluster-data h2").first().innerText(), "Activity of this node");
+  await page.waitForFunction(() => document.querySelectorAll("#charts path").length === 9);
+  assert.equal(await page.locator("#cluster-data h2").first().innerText(), "Load of the cluster");
   const labels = await page.locator("#charts svg").last().locator("text").allTextContents();
   assert.ok(labels[0] === "0" && labels.includes("now") && labels.length > 5, String(labels));
 
@@ -366,7 +283,8 @@ async function queriesCanBeCanceled({ page }) {
   await page.getByRole("link", { name: "Activity" }).click();
   const row = page.locator("#running tr").filter({ hasText: MARKUP });
   assert.match(await row.innerText(), /query\s+active.*HTTP from.*SELECT \? UNION/s);
-  await row.getByRole("button", { name: "Cancel" }).click();
+  await row.getByRole("button", { name: "Cancel", exact: true }).click();
+  await page.getByRole("button", { name: "Cancel it" }).click();
   await page.locator("#canceled").getByText(": canceled").waitFor();
   assert.match(await result, /interrupted/);
   await page.locator("#statistics").getByText(MARKUP).waitFor();
@@ -435,12 +353,13 @@ async function databasesAreListedSearchedAndSwitched() {
     await page.reload();
     await page.getByText("Databases", { exact: true }).click();
     await page.getByLabel("Find a database").fill(text);
+    await page.locator("#database-list > *").first().waitFor();
     return page.locator("#database-list > *").allInnerTexts();
   }
   assert.deepEqual(await search(admin, "SECR"), ["secret"]);
   assert.deepEqual(await search(admin, "img"), [odd]);
   await admin.page.getByRole("link", { name: odd }).click();
-  await admin.page.getByRole("heading", { name: odd }).waitFor();
+  await admin.page.locator("#database").getByText(odd).waitFor();
   await admin.cells("CREATE TABLE own AS SELECT 7");
   await admin.page.close();
 
@@ -449,7 +368,7 @@ async function databasesAreListedSearchedAndSwitched() {
   assert.deepEqual(await search(support, "secret"), ["No database matches."]);
   await search(support, "img");
   await support.page.keyboard.press("Enter");
-  await support.page.getByRole("heading", { name: odd }).waitFor();
+  await support.page.locator("#database").getByText(odd).waitFor();
   assert.deepEqual(await support.cells("SELECT * FROM own"), ["7"]);
   await support.page.close();
 }
@@ -489,8 +408,14 @@ try {
   await pageSuitsKeyboardsAndPhones(user);
   await user.page.close();
   await permissionsAreRespected();
+  await refreshing.eachDatabaseHasItsNameAndHistory();
   await databasesAreListedSearchedAndSwitched();
   if (screenshot !== undefined) await takeScreenshot(await open(clusterAddress), screenshot);
+  for (const test of [...reports.TESTS, ...refreshing.TESTS, reports.aLostLeaderIsReported]) {
+    const user = await open(clusterAddress);
+    await test(user);
+    await user.page.close();
+  }
   assert.deepEqual(failures, []);
   console.log("console: all checks passed");
 } finally {

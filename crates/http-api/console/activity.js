@@ -2,41 +2,85 @@
 // The activity view: the running statements of the cluster, and the statistics of all statements.
 
 import { activity, cancel, PermissionError, statistics } from "./node.js";
-import { at, button, element, errorNotice, table } from "./page.js";
+import {
+  at,
+  button,
+  element,
+  errorMessage,
+  errorNotice,
+  missingNotices,
+  patch,
+  serial,
+  table,
+} from "./page.js";
 
-const POLL_INTERVAL_MS = 2000;
+/** @typedef {import("./node.js").Activity} Activity */
 
 const STATEMENTS_SHOWN = 50;
 
 /** Set after a request was denied. Repeating it would make the browser ask for a password again. */
 let isDenied = false;
 
+/** The items in the table, by ID. @type {Map<string, Activity>} */
+let listed = new Map();
+
 /** @param {number} millis */
 const time = (millis) =>
   millis < 1000 ? `${millis.toFixed(1)} ms` : `${(millis / 1000).toFixed(1)} s`;
 
-/** @param {string} id */
-async function cancelAndReport(id) {
+/** @param {{ database: string | null, sql: string }} item */
+function statement({ database, sql }) {
+  return element("code", database ? `[${database}] ${sql}` : sql, "statement");
+}
+
+/** @param {Activity} item */
+function describe({ kind, user, client, node }) {
+  const what = kind === "mount" ? "transaction on a mount" : kind;
+  return `${what} of ${user === null ? client : `${user} (${client})`} on node ${node}`;
+}
+
+/** @param {Activity} item */
+async function cancelAndReport(item) {
   const report = at("canceled", HTMLDivElement);
-  report.replaceChildren(element("p", `canceling ${id} …`, "quiet"));
+  const show = (/** @type {string} */ outcome, /** @type {string} */ style) =>
+    report.replaceChildren(
+      element("p", [`The ${describe(item)}: ${outcome}`, statement(item)], style),
+    );
+  show("canceling …", "notice quiet");
   try {
-    report.replaceChildren(element("p", `${id}: ${await cancel(id)}`, "notice"));
+    show(await cancel(item.id), "notice");
   } catch (error) {
-    report.replaceChildren(errorNotice(error));
+    show(errorMessage(error), "notice bad");
   }
   await update();
 }
 
-/** @param {{ database: string | null, sql: string }} item */
-function statement({ database, sql }) {
-  return element("code", database ? `[${database}] ${sql}` : sql);
+/**
+ * Asks before canceling, because a refresh can move another row under the pointer at any time.
+ * @param {string} id
+ */
+function confirmCancel(id) {
+  const item = listed.get(id);
+  if (item === undefined) return;
+  const dialog = at("confirmation", HTMLDialogElement);
+  at("chosen", HTMLDivElement).replaceChildren(
+    element("p", `Cancel the ${describe(item)}?`),
+    element("pre", [statement(item)]),
+  );
+  at("confirm-cancel", HTMLButtonElement).onclick = ({ detail: clicks }) => {
+    // The second click of a double click in the table may land here.
+    if (clicks > 1) return;
+    dialog.close();
+    void cancelAndReport(item);
+  };
+  dialog.showModal();
 }
 
-/** @param {import("./node.js").Activity} item */
+/** @param {Activity} item */
 function activityRow(item) {
   const state = element("span", [item.idle ? "idle " : "active "]);
   if (item.holds_writer) state.append(element("span", "holds writer", "badge bad"));
-  const stop = button("Cancel", () => void cancelAndReport(item.id));
+  const stop = button("Cancel", ({ detail: clicks }) => clicks <= 1 && confirmCancel(item.id));
   stop.id = `cancel-${item.id}`;
   const { node, kind, user, client } = item;
   return [stop, node, kind, state, time(item.age_ms), user ?? "", client, statement(item)];
@@ -50,31 +94,38 @@ function statisticsRow(totals) {
   return [...times, ...counts, statement(totals)];
 }
 
-export async function update() {
+export const update = serial(async () => {
   if (isDenied || at("activity-view", HTMLElement).hidden) return;
   const running = at("running", HTMLDivElement);
   try {
     const { activity: items, missing } = await activity();
+    listed = new Map(items.map((item) => [item.id, item]));
     const focused = document.activeElement?.id ?? "";
     const titles = ["", "Node", "Kind", "State", "Age", "User", "Client", "Statement"];
-    running.replaceChildren(
-      ...missing.map(({ node, error }) => errorNotice(`Node ${node} is not included: ${error}`)),
+    patch(
+      running,
+      element("div", missingNotices(missing)),
       items.length > 0
         ? table(titles, items.map(activityRow))
         : element("p", "Nothing is running.", "quiet"),
     );
-    if (focused.startsWith("cancel-")) document.getElementById(focused)?.focus();
+    if (focused.startsWith("cancel-")) {
+      document.getElementById(focused)?.focus({ preventScroll: true });
+    }
     const rows = (await statistics()).slice(0, STATEMENTS_SHOWN).map(statisticsRow);
-    at("statistics", HTMLDivElement).replaceChildren(
+    patch(
+      at("statistics", HTMLDivElement),
       table(["Total", "Mean", "Max", "Calls", "Rows", "Errors", "Statement"], rows),
     );
   } catch (error) {
     isDenied = error instanceof PermissionError;
-    running.replaceChildren(errorNotice(error));
+    patch(running, errorNotice(error));
   }
-}
+});
 
-export async function poll() {
-  if (!document.hidden) await update();
-  setTimeout(poll, POLL_INTERVAL_MS);
+export function init() {
+  const dialog = at("confirmation", HTMLDialogElement);
+  at("keep-running", HTMLButtonElement).addEventListener("click", ({ detail: clicks }) => {
+    if (clicks <= 1) dialog.close();
+  });
 }

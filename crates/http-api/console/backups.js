@@ -1,7 +1,7 @@
 // @ts-check
 // The state of backups and of other scheduled tasks.
 
-import { at, element } from "./page.js";
+import { at, element, patch } from "./page.js";
 
 /** @typedef {import("./node.js").Status} Status */
 
@@ -90,5 +90,5 @@ export function render({ sqlrep }) {
     cards.push(card(title, condition, facts));
   }
   at("healthy-tasks", HTMLParagraphElement).textContent = healthy.join(" · ");
-  at("backups", HTMLDivElement).replaceChildren(...cards);
+  patch(at("backups", HTMLDivElement), ...cards);
 }

@@ -2,9 +2,9 @@
 // The table view: the rows of a table, with paging, sorting and filtering.
 
 import { query } from "./connection.js";
-import { exportButtons } from "./export.js";
+import { exportButtons, readInChunks } from "./export.js";
 import { describePage, grid, oneLine, PAGE_ROWS, pager, replaceKeepingFocus } from "./grid.js";
-import { at, button, element, errorMessage, errorNotice } from "./page.js";
+import { at, button, element, errorMessage, errorNotice, submitOnce } from "./page.js";
 import { describe } from "./schema.js";
 import { formatSelection, fromWhere, NULL_TESTS, OPERATORS, selectRows } from "./selection.js";
 import { edit } from "./sql.js";
@@ -83,7 +83,7 @@ async function fetchWhole(table, selection, page, row, column) {
       : now.type === "text" || byteLength(now) === shown.size;
   });
   if (!isSame || whole?.[column] === undefined) {
-    throw new Error("The table has changed. Reload the page to see this value.");
+    throw new Error("The table has changed. Select it again to see this value.");
   }
   return whole[column];
 }
@@ -155,7 +155,7 @@ function renderPage(table, selection, fetched) {
   const tools = [
     summary,
     pager(page, hasNext, (to) => navigate({ page: to })),
-    exportButtons(table.name, () => query(sql)),
+    exportButtons(table.name, () => readInChunks(sql, table.columns.length)),
     button("Edit as SQL", () => edit(`${sql}\nLIMIT ${PAGE_ROWS} OFFSET ${page * PAGE_ROWS}`)),
   ];
   const names = table.columns.map(({ name }) => name);
@@ -203,6 +203,7 @@ export function init() {
   operator.addEventListener("change", () => {
     value.disabled = NULL_TESTS.includes(operator.value);
   });
+  submitOnce(at("filter", HTMLFormElement));
   at("filter", HTMLFormElement).addEventListener("submit", (event) => {
     event.preventDefault();
     const filter = {

@@ -1,8 +1,8 @@
 // @ts-check
-// Line charts of this node's activity since the page was opened, for up to five minutes.
+// Line charts of the whole cluster's load since the page was opened, for up to five minutes.
 
-import { metrics } from "./node.js";
-import { at, element } from "./page.js";
+import { workload } from "./node.js";
+import { at, element, missingNotices, patch } from "./page.js";
 
 /** The shortest and the longest time that a chart spans, in seconds. */
 const [SPAN_MIN, SPAN_MAX] = [60, 300];
@@ -13,17 +13,35 @@ const GAP_SECONDS = 15;
 /** The size of a chart, and the edges of the area between its axes. */
 const [WIDTH, HEIGHT, LEFT, RIGHT, TOP, BOTTOM] = [340, 140, 46, 324, 10, 118];
 
-/** @typedef {Map<string, number>} Metrics */
-/** @typedef {(now: Metrics, before: Metrics, seconds: number) => number} Measure */
+/**
+ * @typedef {{ nodes: import("./node.js").Workload[], time: number }} Sample Its time is in seconds.
+ * @typedef {(now: Sample, before: Sample) => number} Measure
+ */
+
+/** @param {number[]} numbers */
+const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 
 /**
- * Returns the total increase of some counters between two samples.
- * @param {string[]} names
- * @param {Metrics} now
- * @param {Metrics} before
+ * Returns each node's value of a metric.
+ * @param {Sample} sample
+ * @param {string} name
  */
-const increase = (names, now, before) =>
-  names.reduce((sum, name) => sum + (now.get(name) ?? 0) - (before.get(name) ?? 0), 0);
+const ofEachNode = ({ nodes }, name) => nodes.map(({ metrics }) => metrics[name] ?? 0);
+
+/**
+ * Returns the total increase of some counters on the nodes that are in both samples.
+ * @param {string[]} names
+ * @param {Sample} now
+ * @param {Sample} before
+ */
+function increase(names, now, before) {
+  const increases = now.nodes.flatMap(({ node, metrics }) => {
+    const earlier = before.nodes.find((other) => other.node === node)?.metrics ?? metrics;
+    // Counters start again at zero when their node restarts.
+    return names.map((name) => Math.max(0, (metrics[name] ?? 0) - (earlier[name] ?? 0)));
+  });
+  return sum(increases);
+}
 
 /**
  * Returns a function that computes the increase of some counters per second.
@@ -31,7 +49,7 @@ const increase = (names, now, before) =>
  * @returns {Measure}
  */
 function rate(...names) {
-  return (now, before, seconds) => increase(names, now, before) / seconds;
+  return (now, before) => increase(names, now, before) / (now.time - before.time);
 }
 
 /**
@@ -50,7 +68,7 @@ function mean(...names) {
 }
 
 /**
- * A chart with `needs` is shown only by a node that has that metric. Applications on a mount read
+ * A chart with `needs` is shown only if a node has that metric. Applications on a mount read
  * without the node, so only the queries of other clients are counted.
  * @type {{ title: string, unit: string, value: Measure, needs?: string }[]}
  */
@@ -62,6 +80,11 @@ const CHARTS = [
   },
   { title: "Write latency", unit: "ms", value: mean("write_seconds", "mount_commit_seconds") },
   {
+    title: "Interactive transactions",
+    unit: "per second",
+    value: rate("sessions_ended_committed_total"),
+  },
+  {
     title: "Lock wait on mounts",
     unit: "ms",
     value: mean("mount_lock_wait_seconds"),
@@ -70,13 +93,17 @@ const CHARTS = [
   {
     title: "Connections to mounts",
     unit: "open",
-    value: (now) => now.get("mount_connections") ?? 0,
+    value: (now) => sum(ofEachNode(now, "mount_connections")),
     needs: "mount_connections",
   },
   { title: "Reads without a mount", unit: "per second", value: rate("query_seconds_count") },
   { title: "Latency of those reads", unit: "ms", value: mean("query_seconds") },
   { title: "Log sync latency", unit: "ms", value: mean("log_sync_seconds") },
-  { title: "Database size", unit: "MB", value: (now) => (now.get("databases_bytes") ?? 0) / 1e6 },
+  {
+    title: "Database size",
+    unit: "MB",
+    value: (now) => Math.max(0, ...ofEachNode(now, "databases_bytes")) / 1e6,
+  },
 ];
 
 const NUMBER = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
@@ -147,17 +174,17 @@ function chart({ title, unit, value: measure, needs }) {
   figure.hidden = needs !== undefined;
   return {
     figure,
-    /** @param {Metrics} metrics */
-    reveal(metrics) {
-      figure.hidden = needs !== undefined && !metrics.has(needs);
+    /** @param {Sample} sample */
+    reveal({ nodes }) {
+      figure.hidden = needs !== undefined && !nodes.some(({ metrics }) => needs in metrics);
     },
     /**
-     * @param {{ metrics: Metrics, time: number }} now
-     * @param {{ metrics: Metrics, time: number }} before
+     * @param {Sample} now
+     * @param {Sample} before
      */
-    add({ metrics, time }, before) {
-      // Counters start again at zero when the node restarts.
-      const value = Math.max(0, measure(metrics, before.metrics, time - before.time));
+    add(now, before) {
+      const { time } = now;
+      const value = measure(now, before);
       samples = [...samples.filter((sample) => time - sample.time <= SPAN_MAX), { time, value }];
       svg.replaceChildren(...draw(samples, time));
       latest.textContent = NUMBER.format(value);
@@ -167,7 +194,7 @@ function chart({ title, unit, value: measure, needs }) {
 
 const charts = CHARTS.map(chart);
 
-/** @type {{ metrics: Metrics, time: number } | undefined} */
+/** @type {Sample | undefined} */
 let before;
 
 export function init() {
@@ -175,8 +202,12 @@ export function init() {
 }
 
 export async function update() {
-  const now = { metrics: await metrics(), time: performance.now() / 1000 };
-  for (const { reveal } of charts) reveal(now.metrics);
+  // The members report at once, but the response can wait for one that is down.
+  const time = performance.now() / 1000;
+  const { workload: nodes, missing } = await workload();
+  const now = { nodes, time };
+  patch(at("uncharted", HTMLDivElement), ...missingNotices(missing));
+  for (const { reveal } of charts) reveal(now);
   if (before !== undefined) {
     // A rate over a very short time would be mostly noise.
     if (now.time - before.time < 1) return;

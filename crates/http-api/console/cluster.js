@@ -4,9 +4,11 @@
 import * as backups from "./backups.js";
 import * as charts from "./charts.js";
 import { consoleAt, DATABASE, members, mounts, PermissionError, problems, status } from "./node.js";
-import { at, element, errorMessage, errorNotice, plural, table } from "./page.js";
+import { at, element, errorMessage, errorNotice, patch, plural, serial, table } from "./page.js";
 
-const POLL_INTERVAL_MS = 2000;
+/** @typedef {{ index: number, databases: number | undefined }} Version */
+
+const MEMBER_TITLES = ["Node", "Role", "Address", "Log index", "Lag (entries)"];
 
 /** @param {import("./node.js").Member} member */
 function role(member) {
@@ -33,8 +35,23 @@ function renderMembers(all, { store, sqlrep }) {
       position === undefined ? "unknown" : String(Math.max(0, last - position)),
     ];
   });
-  const titles = ["Node", "Role", "Address", "Log index", "Lag (entries)"];
-  at("members", HTMLDivElement).replaceChildren(table(titles, rows));
+  patch(at("members", HTMLDivElement), table(MEMBER_TITLES, rows));
+}
+
+/**
+ * Lists the members without their roles, which may have changed since this node last responded.
+ * @param {import("./node.js").Member[]} all
+ * @param {string} own
+ */
+function renderLostMembers(all, own) {
+  const rows = all.map((member) => [
+    member.id === own ? `${member.id} (this node)` : member.id,
+    member.id === own ? role({ ...member, reachable: false }) : "unknown",
+    member.api_addr ?? member.addr ?? "",
+    "",
+    "unknown",
+  ]);
+  patch(at("members", HTMLDivElement), table(MEMBER_TITLES, rows));
 }
 
 /**
@@ -68,7 +85,7 @@ function renderMounts(all, nodes, own) {
     return listed.map((it) => [id, it.path, String(it.connections), application(it, own)]);
   });
   const titles = ["Node", "Mount", "Connections", "Application"];
-  at("mounts", HTMLDivElement).replaceChildren(table(titles, rows));
+  patch(at("mounts", HTMLDivElement), table(titles, rows));
 }
 
 /** @param {import("./node.js").Status} own */
@@ -85,7 +102,7 @@ function renderSummary({ node, store, sqlrep }) {
 /** @param {import("./node.js").Problem[]} all */
 function renderProblems(all) {
   const notices = all.map((it) => element("p", `Node ${it.node}: ${it.message}`, "notice bad"));
-  at("warnings", HTMLDivElement).replaceChildren(...notices);
+  patch(at("warnings", HTMLDivElement), ...notices);
   const alarm = at("alarm", HTMLSpanElement);
   alarm.hidden = all.length === 0;
   alarm.textContent = plural(all.length, "problem");
@@ -95,71 +112,76 @@ function renderProblems(all) {
 let isDenied = false;
 
 /**
- * The last successful update, and the other members at that time.
- * @type {{ time: Date, others: import("./node.js").Member[] } | undefined}
+ * The last successful update.
+ * @type {{ time: Date, own: import("./node.js").Status, nodes: import("./node.js").Member[] }
+ *   | undefined}
  */
 let last;
 
 /**
- * Marks the data as old after an error, and offers the other nodes.
+ * Returns values that change when the cluster's data or its number of databases does.
+ * @returns {Version | undefined}
+ */
+export function version() {
+  if (last === undefined) return undefined;
+  return { index: last.own.store.db_applied_index, databases: last.own.sqlrep.metrics.databases };
+}
+
+/**
+ * Marks the data as old after an error, and offers the other nodes that were reachable.
  * @param {unknown} [error]
  */
 function renderOutdated(error) {
-  const notice = at("outdated", HTMLParagraphElement);
+  const notice = at("outdated", HTMLDivElement);
   notice.hidden = error === undefined;
   for (const id of ["warnings", "cluster-data"]) {
     at(id, HTMLDivElement).classList.toggle("outdated", error !== undefined);
   }
   if (error === undefined || last === undefined) return;
-  const links = last.others.flatMap(({ id, api_addr }) => {
+  const own = last.own.store.node_id;
+  renderLostMembers(last.nodes, own);
+  const others = last.nodes.filter(({ id, reachable }) => reachable && id !== own);
+  const links = others.flatMap(({ id, api_addr }) => {
     const url = consoleAt(api_addr ?? "");
     if (url === undefined) return [];
     const link = element("a", `node ${id}`);
     link.href = url.href;
     return [link];
   });
-  notice.replaceChildren(
+  const parts = [
     `This node doesn't respond (${errorMessage(error)}). `,
     `The data on this page is old: it dates from ${last.time.toLocaleTimeString()}. `,
     ...links.flatMap((link, index) => [index === 0 ? "Open the console of " : " or ", link]),
-  );
+  ];
+  patch(notice, element("p", parts, "notice bad"));
 }
 
-export async function update() {
+export const update = serial(async () => {
   if (isDenied) return;
   try {
     const own = await status();
     renderSummary(own);
     backups.render(own);
-    await charts.update();
-    renderProblems(await problems());
-    let others = last?.others;
-    if (others === undefined || !at("cluster-view", HTMLElement).hidden) {
-      const [nodes, mounted] = await Promise.all([members(), mounts()]);
-      renderMembers(nodes, own);
-      renderMounts(mounted, nodes, own);
-      others = nodes.filter((member) => member.id !== own.store.node_id);
-    }
-    last = { time: new Date(), others };
+    // Each of these may wait for a member that is down.
+    const isShown = !at("cluster-view", HTMLElement).hidden;
+    const [nodes, mounted] = await Promise.all([
+      members(),
+      isShown ? mounts() : undefined,
+      problems().then(renderProblems),
+      charts.update(),
+    ]);
+    renderMembers(nodes, own);
+    if (mounted !== undefined) renderMounts(mounted, nodes, own);
+    last = { time: new Date(), own, nodes };
     renderOutdated();
   } catch (error) {
     isDenied = error instanceof PermissionError;
     const problem = `no status: ${errorMessage(error)}`;
     at("where", HTMLParagraphElement).textContent = isDenied ? "" : problem;
     if (isDenied || last === undefined) {
-      at("warnings", HTMLDivElement).replaceChildren(errorNotice(error));
+      patch(at("warnings", HTMLDivElement), errorNotice(error));
     } else {
       renderOutdated(error);
     }
   }
-}
-
-async function poll() {
-  if (!document.hidden) await update();
-  setTimeout(poll, POLL_INTERVAL_MS);
-}
-
-export function init() {
-  charts.init();
-  void poll();
-}
+});

@@ -1,8 +1,9 @@
 // @ts-check
-// The searchable list of the databases that the user may see.
+// The name of the page's database, and the searchable list of those that the user may see.
 
-import { DATABASE, databaseNames } from "./node.js";
-import { at, element, errorNotice } from "./page.js";
+import * as history from "./history.js";
+import { DATABASE, databases, PermissionError } from "./node.js";
+import { at, element, errorNotice, patch, serial } from "./page.js";
 
 /** A cluster can have 100,000 databases, so the others are found by searching. */
 const SHOWN_MAX = 50;
@@ -14,11 +15,17 @@ const list = at("database-list", HTMLElement);
 /** @type {string[]} */
 let names = [];
 
+/** Without a name in the path, the host name or the user selects the database. */
+let selected = DATABASE;
+
+/** The error of the last update. @type {unknown} */
+let failure;
+
 /** @param {string} name */
 function link(name) {
   const anchor = element("a", name);
   anchor.href = `/dbs/${encodeURIComponent(name)}/console/`;
-  anchor.ariaCurrent = name === DATABASE ? "page" : null;
+  anchor.ariaCurrent = name === selected ? "page" : null;
   return anchor;
 }
 
@@ -27,21 +34,41 @@ function render() {
   const found = names.filter((name) => name.toLowerCase().includes(text.toLowerCase()));
   // A short name can be a part of many others.
   found.sort((one, other) => Number(other === text) - Number(one === text));
-  list.replaceChildren(...found.slice(0, SHOWN_MAX).map(link));
+  /** @type {HTMLElement[]} */
+  const items = found.slice(0, SHOWN_MAX).map(link);
   const more = found.length - SHOWN_MAX;
-  if (more > 0) list.append(element("p", `${more} more`, "quiet"));
-  if (found.length === 0) list.append(element("p", "No database matches.", "quiet"));
+  if (more > 0) items.push(element("p", `${more} more`, "quiet"));
+  if (found.length === 0) items.push(element("p", "No database matches.", "quiet"));
+  patch(list, ...items);
 }
 
-async function update() {
+function renderSelected() {
+  patch(at("database", HTMLParagraphElement), new Text("Database "), element("strong", selected));
+  document.title = `${selected} · sqlrep`;
+  history.selectDatabase(selected);
+}
+
+const update = serial(async () => {
   try {
-    names = await databaseNames();
-    panel.hidden = names.every((name) => name === (DATABASE || "default"));
+    ({ names, selected } = await databases());
+    failure = undefined;
+    panel.hidden = names.every((name) => name === selected);
+    renderSelected();
     render();
   } catch (error) {
+    failure = error;
     panel.hidden = false;
-    list.replaceChildren(errorNotice(error));
+    patch(list, errorNotice(error));
   }
+});
+
+/**
+ * Updates the list if it may be out of date.
+ * @param {boolean} hasChanged
+ */
+export async function refresh(hasChanged) {
+  if (failure instanceof PermissionError) return;
+  if (hasChanged || failure !== undefined) await update();
 }
 
 export function init() {
@@ -54,5 +81,5 @@ export function init() {
     search.focus();
     void update();
   });
-  void update();
+  if (selected !== "") renderSelected();
 }

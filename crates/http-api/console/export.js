@@ -1,11 +1,19 @@
 // @ts-check
 // Export of rows as CSV and JSON.
 
-import { button, download, element, errorNotice } from "./page.js";
+import { Connection, SqlError } from "./connection.js";
+import { button, download, element, errorNotice, plural } from "./page.js";
 import { formatValue } from "./values.js";
 
 /** @typedef {import("./values.js").Value} Value */
 /** @typedef {import("./connection.js").Rows} Rows */
+/** @typedef {{ start: string, line: (row: Value[]) => string, separator: string, end: string }} Layout */
+
+/** Number of values in a chunk. Unless they are large, they stay well within a query's limits. */
+const CHUNK_VALUES = 500_000;
+
+/** The codes of a query whose result is too large. */
+const TOO_LARGE = ["SQLITE_TOOBIG", "SQLITE_NOMEM", "RESPONSE_TOO_LARGE"];
 
 /**
  * The positions at which a spreadsheet could see the start of a formula. Where the list separator
@@ -28,13 +36,19 @@ function csvValue(value) {
 }
 
 /**
- * Returns the parts of a CSV file. Without the byte-order mark, Excel wouldn't assume UTF-8.
- * @param {Rows} result
+ * An empty line, which is a single NULL, would be skipped by most readers.
+ * @param {string[]} fields
  */
-function toCsv({ cols, rows }) {
-  const lines = [cols.map(({ name }) => csvText(name)), ...rows.map((row) => row.map(csvValue))];
-  // An empty line, which is a single NULL, would be skipped by most readers.
-  return ["\ufeff", ...lines.map((fields) => `${fields.join(",") || '""'}\r\n`)];
+const csvLine = (fields) => `${fields.join(",") || '""'}\r\n`;
+
+/**
+ * Without the byte-order mark, Excel wouldn't assume UTF-8.
+ * @param {string[]} names
+ * @returns {Layout}
+ */
+function csvLayout(names) {
+  const line = (/** @type {Value[]} */ row) => csvLine(row.map(csvValue));
+  return { start: `\ufeff${csvLine(names.map(csvText))}`, line, separator: "", end: "" };
 }
 
 /** @param {Value} value */
@@ -55,40 +69,98 @@ function jsonValue(value) {
 }
 
 /**
- * Returns the parts of a JSON file. As in SQLite's views, a repeated column name gets a suffix.
- * @param {Rows} result
+ * As in SQLite's views, a repeated column name gets a suffix.
+ * @param {string[]} names
+ * @returns {Layout}
  */
-function toJson({ cols, rows }) {
+function jsonLayout(names) {
   const used = new Set();
-  const keys = cols.map(({ name }) => {
+  const keys = names.map((name) => {
     let key = name;
     for (let count = 1; used.has(key); count++) key = `${name}:${count}`;
     used.add(key);
     return JSON.stringify(key);
   });
-  const objects = rows.map((row, index) => {
-    const pairs = row.map((value, column) => `${keys[column]}:${jsonValue(value)}`);
-    return `${index === 0 ? "" : ",\n"}{${pairs.join(",")}}`;
-  });
-  return ["[", ...objects, "]\n"];
+  const line = (/** @type {Value[]} */ row) =>
+    `{${row.map((value, column) => `${keys[column]}:${jsonValue(value)}`).join(",")}}`;
+  return { start: "[", line, separator: ",\n", end: "]\n" };
+}
+
+/**
+ * Yields the rows of a query, which may exceed the limits of one result. A read transaction makes
+ * all chunks show the same state.
+ * @param {string} sql A query without a LIMIT.
+ * @param {number} columns
+ */
+export async function* readInChunks(sql, columns) {
+  const connection = new Connection();
+  const rowsMax = Math.ceil(CHUNK_VALUES / columns);
+  let limit = rowsMax;
+  let offset = 0;
+  try {
+    await connection.execute("BEGIN READONLY");
+    for (;;) {
+      let chunk;
+      try {
+        chunk = await connection.execute(`${sql}\nLIMIT ${limit} OFFSET ${offset}`);
+      } catch (error) {
+        const isTooLarge = error instanceof SqlError && TOO_LARGE.includes(error.code);
+        if (!isTooLarge || limit === 1) throw error;
+        limit = Math.ceil(limit / 16);
+        continue;
+      }
+      yield chunk;
+      if (chunk.rows.length < limit) return;
+      offset += limit;
+      limit = Math.min(limit * 2, rowsMax);
+    }
+  } finally {
+    connection.close();
+  }
+}
+
+/**
+ * Returns the parts of a file. They are BLOBs, which the browser can move out of memory.
+ * @param {(names: string[]) => Layout} layoutOf
+ * @param {Iterable<Rows> | AsyncIterable<Rows>} chunks
+ * @param {(rows: number) => void} showProgress
+ */
+async function convert(layoutOf, chunks, showProgress) {
+  const parts = [];
+  let layout;
+  let count = 0;
+  for await (const { cols, rows } of chunks) {
+    layout ??= layoutOf(cols.map(({ name }) => name));
+    const { line, separator } = layout;
+    parts.push(new Blob([rows.map((row) => (count++ > 0 ? separator : "") + line(row)).join("")]));
+    showProgress(count);
+  }
+  return layout === undefined ? [] : [layout.start, ...parts, layout.end];
 }
 
 /**
  * Creates the buttons that save rows to a file.
  * @param {string} name The file name, without an extension.
- * @param {() => Rows | Promise<Rows>} fetchRows
+ * @param {() => Iterable<Rows> | AsyncIterable<Rows>} readChunks
  */
-export function exportButtons(name, fetchRows) {
+export function exportButtons(name, readChunks) {
   const status = element("span");
-  const buttons = Object.entries({ CSV: toCsv, JSON: toJson }).map(([format, convert]) =>
-    button(`Export ${format}`, async () => {
-      status.replaceChildren(element("span", "exporting …", "quiet"));
+  const showProgress = (/** @type {number} */ rows) =>
+    status.replaceChildren(element("span", `exporting … ${plural(rows, "row")}`, "quiet"));
+  let isExporting = false;
+  const buttons = Object.entries({ CSV: csvLayout, JSON: jsonLayout }).map(([format, layoutOf]) =>
+    button(`Export ${format}`, async ({ detail: clicks }) => {
+      if (isExporting || clicks > 1) return;
+      isExporting = true;
+      showProgress(0);
       try {
-        download(`${name}.${format.toLowerCase()}`, convert(await fetchRows()));
+        const parts = await convert(layoutOf, readChunks(), showProgress);
+        download(`${name}.${format.toLowerCase()}`, parts);
         status.replaceChildren();
       } catch (error) {
         status.replaceChildren(errorNotice(error));
       }
+      isExporting = false;
     }),
   );
   return element("span", [status, ...buttons], "row");

@@ -5,13 +5,14 @@
 
 import * as activity from "./activity.js";
 import * as browse from "./browse.js";
+import * as charts from "./charts.js";
 import * as cluster from "./cluster.js";
 import * as databases from "./databases.js";
-import { DATABASE } from "./node.js";
-import { at, load, store } from "./page.js";
+import { at, load, repeat, store } from "./page.js";
 import * as schema from "./schema.js";
 import { parseSelection } from "./selection.js";
 import * as sql from "./sql.js";
+import * as transaction from "./transaction.js";
 
 /** Matches while the list of tables is above the view instead of beside it, as in console.css. */
 const narrow = matchMedia("(max-width: 48rem)");
@@ -52,23 +53,47 @@ function initTheme() {
   apply();
 }
 
-if (DATABASE !== "") {
-  at("title", HTMLHeadingElement).textContent = DATABASE;
-  document.title = `${DATABASE} · sqlrep`;
+/** The state of the cluster at the last update of the sidebar. @type {cluster.Version | undefined} */
+let shown;
+
+/**
+ * Follows the changes of other clients. An idle cluster gets no queries, which would show up in the
+ * charts. For a user who may not read the status, the tables are polled instead.
+ */
+async function refreshSidebar() {
+  const [before, now] = [shown, cluster.version()];
+  shown = now;
+  await Promise.all([
+    schema.refresh(now === undefined || now.index !== before?.index),
+    databases.refresh(now?.databases !== before?.databases),
+  ]);
 }
+
+/** @param {() => Promise<unknown>} update */
+const whileVisible = (update) => repeat(() => (document.hidden ? undefined : update()));
+
 initTheme();
 sql.init();
 databases.init();
 schema.init();
 browse.init();
+activity.init();
+charts.init();
 route();
-cluster.init();
-void activity.poll();
-void schema.update();
+void databases.refresh(true);
+void whileVisible(cluster.update);
+void whileVisible(activity.update);
+void whileVisible(refreshSidebar);
+void repeat(transaction.check);
+window.addEventListener("focus", () => void databases.refresh(true));
 window.addEventListener("hashchange", () => {
   route();
   if (location.hash === "#cluster") void cluster.update();
   void activity.update();
+});
+// A link to the current address causes no event, but selecting the open table should reload it.
+at("schema", HTMLElement).addEventListener("click", ({ target }) => {
+  if (target instanceof Element && target.closest("a")?.href === location.href) route();
 });
 narrow.addEventListener("change", () => {
   at("sidebar", HTMLDetailsElement).open = !narrow.matches;

@@ -21,11 +21,14 @@
  * @typedef {{ positions: Record<string, number>, auto_backup: AutoBackup | null,
  *   tasks: Record<string, Task>,
  *   singletons?: Record<string, { node: string, running: boolean }> }} Duties
+ * @typedef {{ node: string, error: string }} Missing
+ * @typedef {{ node: string, metrics: Record<string, number> }} Workload
  * @typedef {object} Status
  * @property {{ uptime: string }} node
  * @property {{ node_id: string, db_applied_index: number, leader: { node_id: string },
  *   raft: { last_log_index: number }, sqlite3: { db_size_friendly: string } }} store
- * @property {Duties & { mode: string, backup: Backup | null, leader?: Duties }} sqlrep
+ * @property {Duties & { mode: string, backup: Backup | null, leader?: Duties,
+ *   metrics: Record<string, number> }} sqlrep
  */
 
 /** The part of the console's path that selects a database, as in `/dbs/NAME/console/`. */
@@ -64,7 +67,20 @@ function poll(path) {
 }
 
 /** The user lacks the permission for a request. */
-export class PermissionError extends Error {}
+export class PermissionError extends Error {
+  /** @param {string} permission */
+  constructor(permission) {
+    super(`This needs the ${permission} permission.`);
+  }
+}
+
+/**
+ * Rewords the messages that the node phrases for libSQL's drivers.
+ * @param {string} message
+ */
+export function reword(message) {
+  return message.replace(/^Namespace `(.*)` doesn't exist$/s, 'The database "$1" doesn\'t exist.');
+}
 
 /**
  * @param {string} path
@@ -74,12 +90,11 @@ export class PermissionError extends Error {}
 async function request(path, permission, options) {
   const response = await fetch(urlOf(path), options);
   const text = await response.text();
-  if (response.status === 401)
-    throw new PermissionError(`This needs the ${permission} permission.`);
+  if (response.status === 401) throw new PermissionError(permission);
   if (response.ok) return text;
   const isJson = response.headers.get("Content-Type")?.startsWith("application/json");
   const message = isJson ? JSON.parse(text).message : text.trim();
-  throw new Error(message || `${response.status} ${response.statusText}`);
+  throw new Error(reword(message || `${response.status} ${response.statusText}`));
 }
 
 /**
@@ -91,9 +106,9 @@ export async function split(sql) {
   return JSON.parse(await request("/v1/split", "query", { method: "POST", body: sql }));
 }
 
-/** @returns {Promise<string[]>} */
-export async function databaseNames() {
-  return JSON.parse(await request("/v1/databases", "query")).names;
+/** @returns {Promise<{ names: string[], selected: string }>} */
+export async function databases() {
+  return JSON.parse(await request("/v1/databases", "query"));
 }
 
 /** @returns {Promise<Member[]>} */
@@ -116,7 +131,7 @@ export async function mounts() {
   return JSON.parse(await poll("/v1/mounts")).mounts;
 }
 
-/** @returns {Promise<{ activity: Activity[], missing: { node: string, error: string }[] }>} */
+/** @returns {Promise<{ activity: Activity[], missing: Missing[] }>} */
 export async function activity() {
   return JSON.parse(await request("/v1/activity", "activity"));
 }
@@ -136,16 +151,7 @@ export async function cancel(id) {
   return JSON.parse(await request(path, "activity", { method: "DELETE" })).message;
 }
 
-/**
- * Fetches the values of `/metrics`, keyed by name without the `sqlrep_` prefix.
- * @returns {Promise<Map<string, number>>}
- */
-export async function metrics() {
-  /** @type {Map<string, number>} */
-  const found = new Map();
-  for (const line of (await poll("/metrics")).split("\n")) {
-    const [name, value] = line.split(" ");
-    if (name?.startsWith("sqlrep_")) found.set(name.slice("sqlrep_".length), Number(value));
-  }
-  return found;
+/** @returns {Promise<{ workload: Workload[], missing: Missing[] }>} */
+export async function workload() {
+  return JSON.parse(await poll("/v1/workload"));
 }

@@ -28,7 +28,7 @@ export function at(id, type) {
 
 /**
  * @param {string | (Node | string)[]} label
- * @param {() => void} onClick
+ * @param {(event: MouseEvent) => void} onClick
  * @param {string} [className]
  */
 export function button(label, onClick, className = "") {
@@ -36,6 +36,91 @@ export function button(label, onClick, className = "") {
   created.type = "button";
   created.addEventListener("click", onClick);
   return created;
+}
+
+/** The time within which two clicks count as one, even if the browser reports no double click. */
+const DOUBLE_CLICK_MS = 500;
+
+/**
+ * Makes a double click or a held Enter key submit a form only once.
+ * @param {HTMLFormElement} form
+ */
+export function submitOnce(form) {
+  let lastClick = Number.NEGATIVE_INFINITY;
+  form.querySelector("[type=submit]")?.addEventListener("click", (event) => {
+    // The keyboard causes clicks with a count of 0.
+    if (!(event instanceof MouseEvent) || event.detail === 0) return;
+    if (event.detail > 1 || event.timeStamp - lastClick < DOUBLE_CLICK_MS) event.preventDefault();
+    lastClick = event.timeStamp;
+  });
+  form.addEventListener("input", () => {
+    lastClick = Number.NEGATIVE_INFINITY;
+  });
+  form.addEventListener("keydown", (event) => {
+    const isInEditor = event.target instanceof HTMLTextAreaElement;
+    if (event.key === "Enter" && event.repeat && !isInEditor) event.preventDefault();
+  });
+}
+
+/** The elements that `patch` updates in place. None of them may have a listener. */
+const CONTAINERS = "div, table, thead, tbody, tr, ul";
+
+/**
+ * Replaces the content of `parent`, but keeps the nodes that haven't changed, and with them the
+ * scroll position, the selection and the focus.
+ * @param {Element} parent
+ * @param {Node[]} children
+ */
+export function patch(parent, ...children) {
+  const before = [...parent.childNodes];
+  for (const [index, child] of children.entries()) {
+    const old = before[index];
+    if (old === undefined) {
+      parent.append(child);
+    } else if (
+      old instanceof Element &&
+      old.matches(CONTAINERS) &&
+      old.cloneNode().isEqualNode(child.cloneNode())
+    ) {
+      patch(old, ...child.childNodes);
+    } else if (!old.isEqualNode(child)) {
+      old.replaceWith(child);
+    }
+  }
+  for (const old of before.slice(children.length)) old.remove();
+}
+
+/**
+ * Returns a function that runs `update`, but never twice at a time, so that an older response can't
+ * replace a newer one. The calls that arrive during a run share one further run.
+ * @param {() => Promise<void>} update
+ */
+export function serial(update) {
+  let last = Promise.resolve();
+  let isWaiting = false;
+  const start = () => {
+    isWaiting = false;
+    return update();
+  };
+  return () => {
+    if (!isWaiting) last = last.then(start, start);
+    isWaiting = true;
+    return last;
+  };
+}
+
+const POLL_INTERVAL_MS = 2000;
+
+/**
+ * Calls `update` now, and again shortly after each call has ended.
+ * @param {() => Promise<unknown> | undefined} update
+ */
+export async function repeat(update) {
+  try {
+    await update();
+  } finally {
+    setTimeout(() => repeat(update), POLL_INTERVAL_MS);
+  }
 }
 
 /**
@@ -67,6 +152,14 @@ export function errorNotice(error) {
 }
 
 /**
+ * Returns a notice for each member whose part of a list is missing.
+ * @param {import("./node.js").Missing[]} missing
+ */
+export function missingNotices(missing) {
+  return missing.map(({ node, error }) => errorNotice(`Node ${node} is not included: ${error}`));
+}
+
+/**
  * Formats a count with its noun, as in "1 row" and "2,000 rows".
  * @param {number} count
  * @param {string} noun
@@ -92,11 +185,12 @@ export function download(name, parts) {
 /**
  * Reads a value from the browser's storage, which the user may have disabled.
  * @param {string} key
+ * @param {"localStorage" | "sessionStorage"} [storage]
  * @returns {unknown}
  */
-export function load(key) {
+export function load(key, storage = "localStorage") {
   try {
-    return JSON.parse(localStorage.getItem(`sqlrep.${key}`) ?? "null");
+    return JSON.parse(window[storage].getItem(`sqlrep.${key}`) ?? "null");
   } catch (error) {
     console.warn(`failed to load the ${key}`, error);
     return null;
@@ -104,13 +198,17 @@ export function load(key) {
 }
 
 /**
+ * Returns whether the value was stored.
  * @param {string} key
  * @param {unknown} value
+ * @param {"localStorage" | "sessionStorage"} [storage]
  */
-export function store(key, value) {
+export function store(key, value, storage = "localStorage") {
   try {
-    localStorage.setItem(`sqlrep.${key}`, JSON.stringify(value));
+    window[storage].setItem(`sqlrep.${key}`, JSON.stringify(value));
+    return true;
   } catch (error) {
     console.warn(`failed to store the ${key}`, error);
+    return false;
   }
 }

@@ -3,7 +3,8 @@
 
 import { query } from "./connection.js";
 import { oneLine } from "./grid.js";
-import { at, element, errorNotice } from "./page.js";
+import { PermissionError } from "./node.js";
+import { at, element, errorNotice, patch, serial } from "./page.js";
 import { formatValue, quoteName, quoteText } from "./values.js";
 
 /**
@@ -23,6 +24,9 @@ let entries = [];
 
 /** @type {string | undefined} */
 let selected;
+
+/** The error of the last update. @type {unknown} */
+let failure;
 
 /** @param {string} sql */
 async function queryTexts(sql) {
@@ -72,23 +76,31 @@ function render() {
     return links.length === 0 ? [] : [element("h2", title), element("ul", links)];
   });
   const nothing = element("p", entries.length === 0 ? "No tables yet." : "No match.", "quiet");
-  at("schema", HTMLElement).replaceChildren(...(groups.length > 0 ? groups : [nothing]));
+  patch(at("schema", HTMLElement), ...(groups.length > 0 ? groups : [nothing]));
 }
 
-export async function update() {
+export const update = serial(async () => {
   try {
-    const fetched = (await queryTexts(LIST)).map(([name = "", type]) => {
+    entries = (await queryTexts(LIST)).map(([name = "", type]) => {
       if (type === "shadow" || /^sqlite_/i.test(name)) return { name, group: "Internal tables" };
       return { name, group: type === "view" ? "Views" : "Tables" };
     });
-    // Rendering the same list again would take the focus from its links.
-    if (fetched.length > 0 && JSON.stringify(fetched) === JSON.stringify(entries)) return;
-    entries = fetched;
+    failure = undefined;
     render();
   } catch (error) {
     entries = [];
-    at("schema", HTMLElement).replaceChildren(errorNotice(error));
+    failure = error;
+    patch(at("schema", HTMLElement), errorNotice(error));
   }
+});
+
+/**
+ * Updates the list if it may be out of date.
+ * @param {boolean} hasChanged
+ */
+export async function refresh(hasChanged) {
+  if (failure instanceof PermissionError) return;
+  if (hasChanged || failure !== undefined) await update();
 }
 
 /**
@@ -114,6 +126,4 @@ export function init() {
     find.focus();
     find.select();
   });
-  // Other clients may have changed the schema in the meantime.
-  window.addEventListener("focus", () => void update());
 }

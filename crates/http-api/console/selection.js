@@ -77,27 +77,62 @@ function findColumn(table, name) {
   return column;
 }
 
+const NUMBER = /^-?\d+(\.\d+)?(e[+-]?\d+)?$/i;
+
+const BLOB = /^x'([0-9a-f]{2})*'$/i;
+
+/** A year, a month or a day. */
+const PERIOD = /^\d{4}(-\d\d){0,2}$/;
+
+/**
+ * Returns the condition of "contains" or "starts with".
+ * @param {string} name
+ * @param {Filter} filter
+ */
+function search(name, { operator, value }) {
+  const isAnywhere = operator === "contains";
+  const escaped = value.replace(/[\\%_]/g, "\\$&");
+  const pattern = quoteText(`${isAnywhere ? "%" : ""}${escaped}%`);
+  const like = `${name} LIKE ${pattern}${escaped === value ? "" : " ESCAPE '\\'"}`;
+  if (!BLOB.test(value)) return like;
+  const bytes = `instr(${name}, ${value}) ${isAnywhere ? ">=" : "="} 1`;
+  return `iif(typeof(${name}) = 'blob', ${bytes}, ${like})`;
+}
+
+/**
+ * Returns a condition that compares a text as a text, and any other value as what the filter's
+ * value looks like.
+ * @param {import("./schema.js").Column} column
+ * @param {string} comparison
+ * @param {string} value
+ */
+function compare(column, comparison, value) {
+  const [name, text] = [quoteName(column.name), quoteText(value)];
+  const byType = (/** @type {string} */ operand, /** @type {string} */ literal) =>
+    `iif(typeof(${name}) = 'text', ${operand} ${comparison} ${text}, ${name} ${comparison} ${literal})`;
+  if (/DATE|TIME/i.test(column.type) && PERIOD.test(value)) {
+    // Every time in 2024 is equal to 2024, and none is greater.
+    return byType(`substr(${name}, 1, ${value.length})`, NUMBER.test(value) ? value : text);
+  }
+  // These affinities convert the text as needed, and a plain comparison can use an index.
+  const isConverted = /INT|CHAR|CLOB|TEXT|REAL|FLOA|DOUB/i.test(column.type);
+  // The plus keeps a NUMERIC affinity from making the text a number, which is less than any text.
+  if (BLOB.test(value) || (NUMBER.test(value) && !isConverted)) return byType(`+${name}`, value);
+  return `${name} ${comparison} ${text}`;
+}
+
 /**
  * @param {import("./schema.js").Column} column
  * @param {Filter} filter
  */
-function condition(column, { operator, value }) {
-  const [name, text] = [quoteName(column.name), quoteText(value)];
+function condition(column, filter) {
+  const { operator, value } = filter;
+  const name = quoteName(column.name);
   if (NULL_TESTS.includes(operator)) return `${name} ${operator.toUpperCase()}`;
-  if (operator === "contains" || operator === "starts with") {
-    const escaped = value.replace(/[\\%_]/g, "\\$&");
-    const pattern = quoteText(`${operator === "contains" ? "%" : ""}${escaped}%`);
-    return `${name} LIKE ${pattern}${escaped === value ? "" : " ESCAPE '\\'"}`;
-  }
+  if (operator === "contains" || operator === "starts with") return search(name, filter);
   const comparison = COMPARISONS.get(operator);
   if (comparison === undefined) throw new Error(`no such operator: ${operator}`);
-  const compare = (/** @type {string} */ literal) => `${name} ${comparison} ${literal}`;
-  const isNumber = /^-?\d+(\.\d+)?(e[+-]?\d+)?$/i.test(value);
-  const isBlob = /^x'([0-9a-f]{2})*'$/i.test(value);
-  // Only a column with an affinity converts a text to a number for the comparison.
-  const hasAffinity = !/^(ANY)?$|BLOB/i.test(column.type);
-  if (!isBlob && (!isNumber || hasAffinity)) return compare(text);
-  return `iif(typeof(${name}) = 'text', ${compare(text)}, ${compare(value)})`;
+  return compare(column, comparison, value);
 }
 
 /**

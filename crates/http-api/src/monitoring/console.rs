@@ -24,6 +24,7 @@ macro_rules! embed {
 const FILES: &[(&str, &str)] = embed![
     "activity.js",
     "backups.js",
+    "batch.js",
     "browse.js",
     "charts.js",
     "cluster.js",
@@ -31,6 +32,7 @@ const FILES: &[(&str, &str)] = embed![
     "console.css",
     "data.css",
     "databases.js",
+    "draft.js",
     "export.js",
     "grid.js",
     "history.js",
@@ -43,6 +45,7 @@ const FILES: &[(&str, &str)] = embed![
     "schema.js",
     "selection.js",
     "sql.js",
+    "transaction.js",
     "values.js",
 ];
 
