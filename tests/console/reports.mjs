@@ -58,22 +58,25 @@ async function failedTransactionsAreReported(user) {
 
 /** @param {User} user */
 async function anUnknownOutcomeIsNotCalledARollback({ page, run, cells }) {
-  await resetAccount();
-  await cells(`BEGIN; ${SPEND}`);
-  await page.route(
-    EDITOR,
-    async (route) => {
+  /** Runs SQL, whose first step is then reported as in doubt. @param {string} sql */
+  async function assertInDoubt(sql) {
+    await page.route(EDITOR, async (route) => {
       const json = await (await route.fetch()).json();
       const batch = json.results[0].response.result;
-      batch.step_results[0] = null;
+      batch.step_results.fill(null);
       batch.step_errors[0] = { code: "OUTCOME_UNKNOWN", message: "the leader was lost" };
       await route.fulfill({ json });
-    },
-    { times: 1 },
-  );
-  const report = await run("COMMIT");
-  assert.match(report, /may or may not have been committed/);
-  assert.doesNotMatch(report, /rolled back/);
+    });
+    const report = await run(sql);
+    await page.unrouteAll({ behavior: "wait" });
+    assert.match(report, /may or may not have been committed/);
+    assert.doesNotMatch(report, /rolled back|didn't run/);
+  }
+  await resetAccount();
+  await cells(`BEGIN; ${SPEND}`);
+  await assertInDoubt("COMMIT");
+  await page.getByLabel("Run in a transaction").check();
+  await assertInDoubt(`${SPEND}; ${SPEND}`);
 }
 
 /** @param {User} user */
@@ -127,7 +130,7 @@ async function onlyTheChosenTransactionIsCanceled({ page, button }) {
   await button("Cancel it").dblclick();
   await page
     .locator("#canceled")
-    .getByText(/on node \d: canceled.*UPDATE acct/)
+    .getByText(/on node \d .*: canceled.*UPDATE acct/)
     .waitFor();
   await cancel.waitFor({ state: "detached" });
   // The other transaction has moved into its place.
@@ -243,15 +246,16 @@ export async function aLostLeaderIsReported() {
   const [onLeader, onFollower] = [await open(hostOf(true)), await open(hostOf(false))];
   await onLeader.page.getByRole("link", { name: "Cluster" }).click();
   await onLeader.page.getByRole("cell", { name: "leader", exact: true }).waitFor();
-  const { os } = await (await fetch(`http://${hostOf(true)}/status`)).json();
-  await onFollower.cells(`BEGIN; ${SPEND}`);
+  const { os, store } = await (await fetch(`http://${hostOf(true)}/status`)).json();
+  const { page, cells, run } = onFollower;
+  // Without its checks, the page learns of the loss only from the COMMIT.
+  await page.route(/pipeline\?defaults=/, (route) => route.abort());
+  await cells(`BEGIN; ${SPEND}`);
   process.kill(os.pid, "SIGKILL");
 
-  const { page, run } = onFollower;
-  await page.locator("#state").getByText(ROLLED_BACK).waitFor();
-  assert.match(await run("COMMIT"), /^Nothing was run, because the transaction was rolled back/);
   await page.getByRole("link", { name: "Cluster" }).click();
-  await page.locator("#uncharted").getByText("is not included").first().waitFor();
+  await page.locator("#uncharted").getByText(`Node ${store.node_id} is not included`).waitFor();
+  assert.match(await run("COMMIT"), ROLLED_BACK);
 
   await onLeader.page.locator("#members").getByText("unreachable").waitFor();
   assert.doesNotMatch(await onLeader.page.locator("#members").innerText(), /leader|follower/);

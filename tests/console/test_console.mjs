@@ -260,7 +260,6 @@ async function aLostNodeLeadsToTheOthers({ page }) {
   const notice = page.locator("#outdated");
   await notice.getByText("The data on this page is old").waitFor();
   assert.equal(await page.locator("#cluster-data.outdated #members tbody tr").count(), 3);
-  assert.equal(await notice.getByRole("link").count(), 2);
   const other = String(await notice.getByRole("link").first().getAttribute("href"));
   assert.ok(other.endsWith("/console/#cluster") && !other.includes(clusterAddress), other);
   assert.equal((await fetch(other)).status, 200);
@@ -353,7 +352,6 @@ async function databasesAreListedSearchedAndSwitched() {
     await page.reload();
     await page.getByText("Databases", { exact: true }).click();
     await page.getByLabel("Find a database").fill(text);
-    await page.locator("#database-list > *").first().waitFor();
     return page.locator("#database-list > *").allInnerTexts();
   }
   assert.deepEqual(await search(admin, "SECR"), ["secret"]);

@@ -35,8 +35,8 @@ function statement({ database, sql }) {
 
 /** @param {Activity} item */
 function describe({ kind, user, client, node }) {
-  const what = kind === "mount" ? "transaction on a mount" : kind;
-  return `${what} of ${user === null ? client : `${user} (${client})`} on node ${node}`;
+  const what = kind === "mount" ? "mount's transaction" : kind;
+  return `${what} on node ${node} (${user === null ? client : `${user}, ${client}`})`;
 }
 
 /** @param {Activity} item */
@@ -65,7 +65,7 @@ function confirmCancel(id) {
   const dialog = at("confirmation", HTMLDialogElement);
   at("chosen", HTMLDivElement).replaceChildren(
     element("p", `Cancel the ${describe(item)}?`),
-    element("pre", [statement(item)]),
+    item.sql === "" ? "" : element("pre", [statement(item)]),
   );
   at("confirm-cancel", HTMLButtonElement).onclick = ({ detail: clicks }) => {
     // The second click of a double click in the table may land here.

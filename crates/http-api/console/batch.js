@@ -101,6 +101,8 @@ export async function runBatch(connection, statements, { level, isWrapped }) {
     /** @type {Outcome} */
     const outcome = { sql, fate: isOpen ? "not committed" : "final", ...content };
     if (isFromText) report.skipped--;
+    // The node reports the failure of a whole wrapped batch at its BEGIN, even if it may have run.
+    else if (error) report.skipped = 0;
     if (isFromText || error) report.outcomes.push(outcome);
     if (isOpen) pending.push(outcome);
     if (error) {

@@ -75,13 +75,13 @@ function mean(...names) {
 const CHARTS = [
   {
     title: "Writes",
-    unit: "per second",
+    unit: "/s",
     value: rate("write_seconds_count", "mount_commits_total"),
   },
   { title: "Write latency", unit: "ms", value: mean("write_seconds", "mount_commit_seconds") },
   {
     title: "Interactive transactions",
-    unit: "per second",
+    unit: "/s",
     value: rate("sessions_ended_committed_total"),
   },
   {
@@ -96,7 +96,7 @@ const CHARTS = [
     value: (now) => sum(ofEachNode(now, "mount_connections")),
     needs: "mount_connections",
   },
-  { title: "Reads without a mount", unit: "per second", value: rate("query_seconds_count") },
+  { title: "Reads without a mount", unit: "/s", value: rate("query_seconds_count") },
   { title: "Latency of those reads", unit: "ms", value: mean("query_seconds") },
   { title: "Log sync latency", unit: "ms", value: mean("log_sync_seconds") },
   {
