@@ -74,7 +74,8 @@ pub(crate) fn test(tree: &Tree, release: &Tree) -> TaskResult<()> {
     for (name, arguments) in EXAMPLES {
         run(name, Command::new(examples.join(name)).args(arguments))?;
     }
-    let mut notes = Command::new(release.root.join("tests/libraries/notes.py"));
+    // Today's script creates the backup's directory, which is the upgrade step for this example.
+    let mut notes = Command::new(tree.root.join("tests/libraries/notes.py"));
     run("notes", notes.arg(examples.join("notes")))?;
     let mut child = Command::new("python3");
     child.arg(release.root.join("examples/child.py"));
