@@ -81,7 +81,7 @@ impl Stored {
     fn check(&self, cluster: &Cluster) {
         for (sql, rows) in &self.results {
             for node in &cluster.nodes {
-                let found = node.rows(sql, "linearizable").unwrap();
+                let found = rows_as_recorded(node, sql);
                 assert_eq!(&found, rows, "{sql} at node {}", node.id);
             }
         }
@@ -115,6 +115,25 @@ impl Stored {
         self.check_backup(&backup, &["more", "durable"]);
         cluster
     }
+}
+
+/// Returns the rows of a query as the releases did, which replaced the bytes of an untyped BLOB
+/// that aren't UTF-8.
+fn rows_as_recorded(node: &Client, sql: &str) -> Value {
+    let path = "/db/query?level=linearizable&blob_array";
+    let (status, mut response) = node.post(path, &json!([sql])).unwrap();
+    assert_eq!(status, 200, "{response}");
+    let result = &mut response["results"][0];
+    assert!(result["columns"].is_array(), "{result}");
+    let mut rows = result["values"].take();
+    let values = rows.as_array_mut().into_iter().flatten();
+    for value in values.flat_map(|row| row.as_array_mut().unwrap()) {
+        if value.is_array() {
+            let bytes: Vec<u8> = serde_json::from_value(value.take()).unwrap();
+            *value = String::from_utf8_lossy(&bytes).into();
+        }
+    }
+    rows
 }
 
 /// Returns the lines of the transactions that changed `table`, as `node` streams them.
