@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95.0-trixie
+      image: rust:1.100.1-trixie
       options: --init
     steps:
       - uses: actions/checkout@v5
@@ -27,8 +27,17 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - uses: actions/setup-python@v6
+        with:
+          # The last is the default. libSQL's driver for Python needs the first.
+          python-version: |
+            3.13
+            3.15
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
 
@@ -58,8 +67,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95.0 --profile minimal
-      - run: cargo +1.95.0 run --locked -- --version
+      - run: rustup toolchain install 1.100.1 --profile minimal
+      - run: cargo +1.100.1 run --locked -- --version
       - run: .cargo/without-cloud tests/platforms/smoke.py target/debug/sqlrep
 
   full:
@@ -90,7 +99,7 @@ jobs:
     container:
       # `containers` runs on the host, which has Docker, kind, kubectl and helm.
       # `sqlite` needs the version of SQLite that Debian 12 has.
-      image: ${{ matrix.suites == 'sqlite' && 'rust:1.95.0-bookworm' || matrix.suites != 'containers' && 'rust:1.95.0-trixie' || '' }}
+      image: ${{ matrix.suites == 'sqlite' && 'rust:1.100.1-bookworm' || matrix.suites != 'containers' && 'rust:1.100.1-trixie' || '' }}
       # `e2e`, `packages`, `migrations`, `sqlite` and `machines` use FUSE.
       options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'migrations' || matrix.suites == 'sqlite' || matrix.suites == 'machines') && '--privileged' || '' }}
     env:
@@ -102,8 +111,17 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - uses: actions/setup-python@v6
+        with:
+          # The last is the default. libSQL's driver for Python needs the first.
+          python-version: |
+            3.13
+            3.15
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
         if: matrix.suites == 'packages'

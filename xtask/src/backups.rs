@@ -21,7 +21,7 @@ const AZURITE: &str = "azurite@3";
 const GOOGLE: ClientTest = ("google", "google.go");
 const GOOGLE_MODULE: &str = "module client
 
-go 1.21
+go 1.27
 
 require github.com/fsouza/fake-gcs-server v1.56.1
 ";

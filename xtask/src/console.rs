@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 const PACKAGES: [&str; 4] = [
-    "@biomejs/biome@2.6.11",
-    "playwright-core@1.64.1",
-    "typescript@5.9",
-    "@types/node@20",
+    "@biomejs/biome@2.6.13",
+    "playwright-core@1.66.1",
+    "typescript@7.1.2",
+    "@types/node@26",
 ];
 
 pub(crate) fn run(tree: &Tree, screenshot: Option<&str>) -> ExitCode {

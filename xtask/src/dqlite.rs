@@ -7,8 +7,7 @@
 //!     └─► in each mode: three nodes ─► SQLAlchemy's suite, the Go test, the packages' tests
 //! ```
 //!
-//! Requires Go, and either CPython 3.13 or newer or micromamba to install it. The task fails if a
-//! test fails that is not listed in [`EXPECTED_FAILURES`].
+//! Requires Go. The task fails if a test fails that is not listed in [`EXPECTED_FAILURES`].
 
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::PendingBuild;
@@ -37,7 +36,7 @@ const TOOLS: [&str; 5] = [
 
 const GO: &str = "module client
 
-go 1.22
+go 1.27
 
 require github.com/canonical/go-dqlite/v3 v3.0.0
 ";
@@ -169,9 +168,8 @@ fn suites(root: &Path) -> TaskResult<()> {
 /// Installs the packages in a virtual environment and unpacks their sources, which contain the
 /// tests. Returns the path of the environment's Python interpreter.
 fn install(directory: &Path) -> TaskResult<PathBuf> {
-    let base = python(directory)?;
     let environment = directory.join("venv");
-    let mut venv = Command::new(base);
+    let mut venv = Command::new("python3");
     run_command(
         "python -m venv",
         venv.args(["-m", "venv"]).arg(&environment),
@@ -197,31 +195,6 @@ fn install(directory: &Path) -> TaskResult<PathBuf> {
         run_command("python -m tarfile", unpack)?;
     }
     Ok(python)
-}
-
-/// Finds or installs a Python interpreter that is new enough for the packages.
-fn python(directory: &Path) -> TaskResult<PathBuf> {
-    const NEW_ENOUGH: &str = "import sys; sys.exit(sys.version_info < (3, 13))";
-    for name in ["python3", "python3.14", "python3.13"] {
-        let mut command = Command::new(name);
-        command.args(["-c", NEW_ENOUGH]).stderr(Stdio::null());
-        if run_command(name, &mut command).is_ok() {
-            return Ok(name.into());
-        }
-    }
-    let own = directory.join("python");
-    let mut micromamba = Command::new("micromamba");
-    micromamba.args([
-        "create",
-        "--quiet",
-        "--yes",
-        "--channel=conda-forge",
-        "python=3.13",
-    ]);
-    run_command("micromamba", micromamba.arg("--prefix").arg(&own)).map_err(|problem| {
-        format!("CPython 3.13 or newer was not found, and {problem}; install one of the two")
-    })?;
-    Ok(own.join("bin/python"))
 }
 
 /// Runs a suite and prints its summary line.

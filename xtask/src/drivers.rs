@@ -8,13 +8,15 @@
 //! The tests of concurrent writers and of `drizzle-kit` run only through the load balancer, which
 //! reaches all nodes.
 //!
-//! Requires python3, npm and go; the error for a missing tool names the package that provides it.
+//! Requires npm, go, and either Python 3.13 or micromamba to install it.
 //! The drivers are installed in a temporary directory. Only the build caches of Go and cargo are
 //! kept, in the target directory.
 
 use crate::clients::access::{Access, PASSWORD, USER};
 use crate::clients::nodes::Nodes;
-use crate::clients::packages::{Client, ClientTest, PendingBuild, javascript, python};
+use crate::clients::packages::{
+    Client, ClientTest, PendingBuild, javascript, libsql_python_tools, python,
+};
 use crate::task::{
     TaskResult, build_sqlrep, exit_code, read_line, run_command, target_dir, temporary_directory,
 };
@@ -63,7 +65,7 @@ const GO_TEST: ClientTest = ("libsql-client-go", "test_libsql_client_go.go");
 /// The Go driver has no releases. This version is its main branch as of May 2026.
 pub(crate) const GO: &str = "module client
 
-go 1.21
+go 1.27
 
 require github.com/tursodatabase/libsql-client-go v0.0.0-20260528064733-9d5d30a29a60
 ";
@@ -125,7 +127,8 @@ fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> TaskResult<Ve
     let rust = PendingBuild::cargo(scripts_dir, RUST_TEST, RUST, directory, target)?;
     let others = javascript(scripts_dir, directory, &JAVASCRIPT, &JAVASCRIPT_TESTS).and_then(
         |mut drivers| {
-            drivers.extend(python(scripts_dir, directory, &PYTHON, &PYTHON_TESTS)?);
+            let interpreter = libsql_python_tools(directory, &PYTHON)?;
+            drivers.extend(python(scripts_dir, &interpreter, &PYTHON_TESTS));
             Ok(drivers)
         },
     );

@@ -5,15 +5,15 @@
 //!   build sqlrep ─► install the tools ─► three nodes in each mode ─► tests/migrations/compare.py
 //! ```
 //!
-//! The clusters have default settings, and the tools connect to a follower. Requires python3, npm,
-//! go, curl and FUSE. Only Go's build cache is kept, in the target directory.
+//! The clusters have default settings, and the tools connect to a follower. Requires npm, go,
+//! curl, FUSE, and either Python 3.13 or micromamba to install it. Only Go's build cache is kept.
 //!
 //! Each tool rebuilds two parent tables whose children have CASCADE, SET NULL and NO ACTION, in
 //! both modes and on mounts. The schema and every row must be equal, apart from the tools'
 //! timestamps.
 
 use crate::clients::nodes::Nodes;
-use crate::clients::packages::{Client, PendingBuild, javascript, python_tools};
+use crate::clients::packages::{Client, PendingBuild, javascript, libsql_python_tools};
 use crate::drivers::{GO, GORM};
 use crate::task::{
     TaskResult, build_sqlrep, exit_code, given_or_built, output_of, run_command, target_dir,
@@ -37,7 +37,7 @@ const JAVASCRIPT: [&str; 11] = [
     "@libsql/knex-libsql@0.1.0",
     "@libsql/kysely-libsql@0.4.1",
     "@tursodatabase/serverless@1.4.1",
-    "@types/node@20.19.43",
+    "@types/node@26.6.13",
     "drizzle-kit@0.31.11",
     "drizzle-orm@0.45.4",
     "knex@3.3.0",
@@ -118,7 +118,7 @@ fn install(root: &Path, directory: &Path, project: &Path) -> TaskResult<Client> 
         &target_dir(root)?,
     )?;
     let python = javascript(&scripts_dir, directory, &JAVASCRIPT, &[])
-        .and_then(|_| python_tools(directory, &PYTHON));
+        .and_then(|_| libsql_python_tools(directory, &PYTHON));
     fs::rename(go.wait()?.program, project.join("tools"))
         .map_err(|error| format!("failed to move the Go binary: {error}"))?;
     python

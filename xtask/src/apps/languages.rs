@@ -7,19 +7,17 @@
 use super::{Machines, Setup, expect};
 use crate::cargo::cargo;
 use crate::clients::packages::{PendingBuild, javascript};
-use crate::task::{TaskResult, output_of, run_command, target_dir, wait_for_success};
+use crate::task::{TaskResult, run_command, target_dir, wait_for_success};
 use sqlrep_launcher::Process;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 const INCREMENTS: usize = 100;
 
-/// The latest release that supports Node.js 20.
-const BETTER_SQLITE3: &str = "better-sqlite3@12.11.1";
+const BETTER_SQLITE3: &str = "better-sqlite3@13.3.0";
 
 const GO: &str = "module client
 
-go 1.21
+go 1.27
 
 require github.com/mattn/go-sqlite3 v1.14.55
 ";
@@ -60,7 +58,8 @@ fn install(setup: &Setup) -> TaskResult<Vec<(&'static str, Command)>> {
     let (scripts_dir, target) = (setup.scripts_dir(), target_dir(&setup.root)?);
     let directory = setup.create_directory("clients")?;
     let go = PendingBuild::cgo(&scripts_dir, ("Go", "counter.go"), GO, &directory, &target)?;
-    let node = install_better_sqlite3(&scripts_dir, &directory);
+    let test = [("Node", "counter.cjs")];
+    let node = javascript(&scripts_dir, &directory, &[BETTER_SQLITE3], &test);
     let go = go.wait()?.command();
     let example = ["build", "--quiet", "--locked", "--examples"];
     run_command("cargo build", cargo(&setup.root).args(example))?;
@@ -74,28 +73,11 @@ fn install(setup: &Setup) -> TaskResult<Vec<(&'static str, Command)>> {
         ("Ruby", interpret("ruby", "counter.rb")),
         ("PHP", interpret("php", "counter.php")),
         ("shell", interpret("sh", "counter.sh")),
-        ("Node", node?),
+        ("Node", node?[0].command()),
         ("Go", go),
         (
             "Rust",
             Command::new(target.join("debug/examples/mounted_counter")),
         ),
     ])
-}
-
-/// Compiles better-sqlite3 against the headers of the installed Node.js, because its install script
-/// would download a binary from outside the npm registry.
-fn install_better_sqlite3(scripts_dir: &Path, directory: &Path) -> TaskResult<Command> {
-    let test = [("Node", "counter.cjs")];
-    let clients = javascript(scripts_dir, directory, &[BETTER_SQLITE3], &test)?;
-    let prefix = "require('path').resolve(process.execPath, '../..')";
-    let prefix = output_of("node", Command::new("node").args(["--print", prefix]))?;
-    let mut npm = Command::new("npm");
-    npm.args(["rebuild", "--silent", "better-sqlite3", "--prefix"])
-        .arg(directory.join("javascript"))
-        .env("npm_config_nodedir", prefix.trim())
-        .env("npm_config_build_from_source", "true")
-        .envs([("CFLAGS", "-O0"), ("CXXFLAGS", "-O0")]);
-    run_command("npm rebuild better-sqlite3", &mut npm)?;
-    Ok(clients[0].command())
 }

@@ -5,7 +5,7 @@ use crate::clients::packages::python_tools;
 use crate::task::{TaskResult, output_of, run_command};
 use std::process::Command;
 
-const RUFF: &str = "ruff==0.17.8";
+const RUFF: &str = "ruff==0.17.9";
 
 pub(super) fn check(setup: &Setup) -> TaskResult<()> {
     let scripts_dir = setup.scripts_dir();

@@ -1,7 +1,7 @@
 //! Installs client libraries from PyPI, npm, crates.io and Go's module proxy into the temporary
 //! directory of a test run.
 
-use crate::task::{TaskResult, run_command};
+use crate::task::{TaskResult, output_of, run_command};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -28,7 +28,7 @@ const JAVASCRIPT_TESTS: [ClientTest; 1] = [("rqlite-js", "test_rqlite_js.cjs")];
 /// gorqlite has no releases. This version is its main branch as of October 2026.
 const GO: &str = "module client
 
-go 1.21
+go 1.27
 
 require github.com/rqlite/gorqlite v0.0.0-20261020015727-7224ce2bd419
 ";
@@ -71,7 +71,8 @@ pub(super) fn install(
         directory,
         target,
     )?;
-    let others = python(scripts_dir, directory, &PYTHON, &PYTHON_TESTS).and_then(|mut clients| {
+    let others = python_tools(directory, &PYTHON).and_then(|interpreter| {
+        let mut clients = python(scripts_dir, &interpreter, &PYTHON_TESTS);
         clients.extend(javascript(
             scripts_dir,
             directory,
@@ -89,25 +90,45 @@ pub(super) fn install(
 /// The name of a client, and the file name of its test.
 pub(crate) type ClientTest = (&'static str, &'static str);
 
-/// Installs Python packages into `directory`, and returns a client for each of `scripts`.
+/// Returns a client for each of `scripts`.
 pub(crate) fn python(
     scripts_dir: &Path,
-    directory: &Path,
-    wanted: &[&str],
+    interpreter: &Client,
     scripts: &[ClientTest],
-) -> TaskResult<Vec<Client>> {
-    let interpreter = python_tools(directory, wanted)?;
+) -> Vec<Client> {
     let client = |(name, script): &ClientTest| Client {
         name,
         script: Some(scripts_dir.join(script)),
         ..interpreter.clone()
     };
-    Ok(scripts.iter().map(client).collect())
+    scripts.iter().map(client).collect()
 }
 
 /// Installs Python packages into `directory`, using a virtual environment if python3 has no pip.
 /// Returns an interpreter that finds the packages.
 pub(crate) fn python_tools(directory: &Path, wanted: &[&str]) -> TaskResult<Client> {
+    install_for("python3".into(), directory, wanted)
+}
+
+/// Like [`python_tools`], for `libsql-experimental`, which has no build for a Python after 3.13.
+pub(crate) fn libsql_python_tools(directory: &Path, wanted: &[&str]) -> TaskResult<Client> {
+    let mut installed = Command::new("python3.13");
+    if output_of("python3.13", installed.args(["-m", "pip", "--version"])).is_ok() {
+        return install_for("python3.13".into(), directory, wanted);
+    }
+    let own = directory.join("python3.13");
+    let mut micromamba = Command::new("micromamba");
+    micromamba.args(["create", "--quiet", "--yes", "--channel=conda-forge"]);
+    micromamba
+        .args(["python=3.13", "pip", "--prefix"])
+        .arg(&own);
+    run_command("micromamba", &mut micromamba).map_err(|problem| {
+        format!("python3.13 with pip was not found, and {problem}; install one of the two")
+    })?;
+    install_for(own.join("bin/python"), directory, wanted)
+}
+
+fn install_for(python: PathBuf, directory: &Path, wanted: &[&str]) -> TaskResult<Client> {
     let (packages_dir, own) = (directory.join("python"), directory.join("venv"));
     let install = |python: &Path, more: &[&OsStr]| {
         let mut pip = Command::new(python);
@@ -116,7 +137,6 @@ pub(crate) fn python_tools(directory: &Path, wanted: &[&str]) -> TaskResult<Clie
             .env("PIP_ROOT_USER_ACTION", "ignore");
         run_command("pip install", pip.args(more).args(wanted))
     };
-    let python = PathBuf::from("python3");
     let target = [OsStr::new("--target"), packages_dir.as_os_str()];
     let (program, packages) = match install(&python, &target) {
         Ok(()) => (python, Some(("PYTHONPATH", packages_dir))),

@@ -238,7 +238,7 @@ const SUITES: &[Suite] = &[
             "xtask/src/console",
             "xtask/src/docs/copy.js",
         ]])
-        .in_ci(2),
+        .in_ci(3),
     Suite::new("litestream", "cargo xtask backups --local")
         .watches(LITESTREAM)
         .in_ci(2),
