@@ -1,7 +1,7 @@
 # Builds an image with the static sqlrep binary and CA certificates. From the repository's root:
 #   docker build -f deploy/Dockerfile -t sqlrep:local .
 # The binary embeds libsqlrep for glibc and for musl, so it suits the image of any application.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /sqlrep
 COPY .ci/install .ci/install
 RUN .ci/install dist && mkdir /empty

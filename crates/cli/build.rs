@@ -3,6 +3,8 @@
 #[path = "src/source_commit.rs"]
 mod source_commit;
 
+// The manifest says why this is a dependency.
+use cc as _;
 use std::env;
 use std::path::Path;
 

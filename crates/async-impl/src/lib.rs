@@ -16,8 +16,8 @@ use proc_macro2::Span;
 use quote::{format_ident, quote};
 use syn::visit_mut::{VisitMut, visit_type_reference_mut};
 use syn::{
-    Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, Lifetime, ReturnType, Signature, Type,
-    TypeReference, parse_macro_input, parse_quote,
+    Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, Lifetime, ReceiverKind, ReturnType,
+    Signature, Type, TypeReference, parse_macro_input, parse_quote,
 };
 
 /// Replaces `#[async_trait]` on an implementation. Neither the implementation nor its async methods
@@ -32,7 +32,7 @@ pub fn async_impl(arguments: TokenStream, item: TokenStream) -> TokenStream {
 
 fn expand(mut block: ItemImpl) -> syn::Result<proc_macro2::TokenStream> {
     let owner = block.self_ty.clone();
-    let name = block.trait_.as_ref().and_then(|it| it.1.segments.last());
+    let name = block.trait_.as_ref().and_then(|it| it.0.segments.last());
     let Some(name) = name.filter(|_| block.generics.params.is_empty()) else {
         let expected = "expected the implementation of a trait, without generics";
         return Err(Error::new_spanned(owner, expected));
@@ -99,7 +99,11 @@ fn split(method: &mut ImplItemFn, prefix: &str) -> syn::Result<[ImplItemFn; 2]> 
 /// Returns the types of `self` and of the other inputs. `name` supplies each elided lifetime.
 fn input_types(signature: &Signature, name: impl FnMut() -> Lifetime) -> (Type, Vec<Type>) {
     let mut types = Vec::from_iter(signature.inputs.iter().map(|input| match input {
-        FnArg::Receiver(receiver) => (*receiver.ty).clone(),
+        FnArg::Receiver(receiver) => match &receiver.kind {
+            ReceiverKind::Reference(_, lifetime, mutable) => parse_quote!(&#lifetime #mutable Self),
+            ReceiverKind::Typed(_, typed) => (**typed).clone(),
+            _ => parse_quote!(Self),
+        },
         FnArg::Typed(typed) => (*typed.ty).clone(),
     }));
     let mut namer = LifetimeNamer(name);

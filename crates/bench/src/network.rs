@@ -52,7 +52,7 @@ pub(crate) fn allocate_addresses(
     delay: Option<Duration>,
 ) -> Result<(Vec<Addresses>, Option<Relays>), BenchError> {
     let free = free_addresses(2 * nodes).map_err(BenchError::Runtime)?;
-    let pairs = free.chunks_exact(2);
+    let pairs = free.as_chunks::<2>().0.iter();
     let mut addresses: Vec<Addresses> = pairs
         .map(|pair| Addresses {
             http: pair[0].clone(),

@@ -117,7 +117,7 @@ impl Reservation {
         let grown = self
             .budget
             .reserved
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, fits);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, fits);
         if grown.is_ok() {
             self.bytes += bytes;
         }

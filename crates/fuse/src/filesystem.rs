@@ -7,12 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, LockType, Mode, OpenAccMode, OpenFlags, Owner, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs,
+    ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
-use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 
 use crate::attributes::{Access, lifetime};
 use crate::dispatch::{Dispatcher, Waits};
@@ -186,6 +185,8 @@ impl ViewFilesystem {
 
 impl Filesystem for ViewFilesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // A view relies on the order of the writes to its WAL.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // Without the last flag, a change of the index's size would drop its cached contents.
         let flags = InitFlags::FUSE_POSIX_LOCKS
             | InitFlags::FUSE_PARALLEL_DIROPS
@@ -224,25 +225,15 @@ impl Filesystem for ViewFilesystem {
         &self,
         request: &Request,
         inode: INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
         let (node, access) = (Node::of(inode), self.access);
-        note!("setattr", node, size);
+        note!("setattr", node, changes.size);
         // SQLite copies the database's owner and mode to its other files, which already have them.
-        let Some(size) = size else {
+        let Some(size) = changes.size else {
             return self.getattr(request, inode, None, reply);
         };
         let truncate = move |view: &mut View, kind| view.truncate(kind, size);
@@ -303,11 +294,12 @@ impl Filesystem for ViewFilesystem {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         note!("create", name);
@@ -430,14 +422,17 @@ impl Filesystem for ViewFilesystem {
         _: LockOwner,
         start: u64,
         end: u64,
-        _: i32,
-        _: u32,
+        _: LockType,
         reply: ReplyLock,
     ) {
         note!("getlk", Node::of(inode), start);
         let find = move |view: &mut View, kind| {
             let is_locked = kind == Kind::Index && view.has_other_user(handle.0, start);
-            Ok(if is_locked { F_RDLCK } else { F_UNLCK })
+            Ok(if is_locked {
+                LockType::Read
+            } else {
+                LockType::Unlock
+            })
         };
         let done = answer!(reply, found => reply.locked(start, end, found, 0));
         self.with_view(Node::of(inode), find, done);
@@ -451,16 +446,16 @@ impl Filesystem for ViewFilesystem {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         _: u32,
         _: bool,
         reply: ReplyEmpty,
     ) {
         let node = Node::of(inode);
         let lock = match kind {
-            F_RDLCK => Lock::Shared,
-            F_WRLCK => Lock::Exclusive,
-            _ => Lock::None,
+            LockType::Read => Lock::Shared,
+            LockType::Write => Lock::Exclusive,
+            LockType::Unlock => Lock::None,
         };
         note!("setlk", node, start, end, lock);
         if let Node::File(view, Kind::Database) = node {

@@ -38,7 +38,7 @@ async fn watch_removal<M: StateMachine>(
 ) -> Infallible {
     // A recovery needs the stored ID, so no call may succeed without it.
     if stored.wait_for(|id| id.0 != 0).await.is_err() {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     loop {
         standing.send_replace(Some(check_not_removed(member)));

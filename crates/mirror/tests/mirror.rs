@@ -26,9 +26,8 @@ impl Pages {
     }
 
     fn page(&self, page: u32) -> Option<&[u8]> {
-        self.bytes
-            .chunks_exact(PAGE_BYTES as usize)
-            .nth(page as usize - 1)
+        let pages = self.bytes.as_chunks::<{ PAGE_BYTES as usize }>().0;
+        pages.get(page as usize - 1).map(|image| &image[..])
     }
 
     fn changed_since(&self, before: &Self) -> Vec<u32> {

@@ -622,7 +622,7 @@ mod tests {
             let mut back = Vec::new();
             for (run, images) in read_runs(&sealed).unwrap() {
                 back.extend(run.local().map(|page| (page, true)));
-                for (page, image) in run.sent().zip(images.chunks_exact(512)) {
+                for (page, image) in run.sent().zip(images.as_chunks::<512>().0) {
                     prop_assert!(image.iter().all(|byte| *byte == page.get().to_le_bytes()[0]));
                     back.push((page, false));
                 }

@@ -89,7 +89,7 @@ impl Slots {
             match read(kind, &*file, offset)? {
                 Slot::Empty => second_empty = number == 1,
                 Slot::Valid { sequence, body } => {
-                    second = Some(sequence).filter(|_| number == 1);
+                    second = (number == 1).then_some(sequence);
                     if newest.as_ref().is_none_or(|(best, _)| sequence > *best) {
                         newest = Some((sequence, body));
                     }

@@ -123,7 +123,6 @@ impl Table {
     }
 
     /// Encodes the table in chunks.
-    #[must_use]
     pub fn chunks(&self) -> TableChunks {
         let parts = self.head.clone().into_iter().chain(self.tail.clone());
         Box::new(parts.flat_map(|encode| encode()))

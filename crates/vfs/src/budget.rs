@@ -59,7 +59,7 @@ impl Budget {
                 .checked_add(bytes)
                 .filter(|all| *all <= self.bytes_max)
         };
-        let Ok(before) = self.taken.fetch_update(order, order, more) else {
+        let Ok(before) = self.taken.try_update(order, order, more) else {
             return false;
         };
         if let Some(pool) = self.pool.get() {

@@ -178,7 +178,7 @@ impl ApiChecker<'_> {
         let head = self.mentions(|checker| {
             checker.visit_generics(&block.generics);
             checker.visit_type(&block.self_ty);
-            if let Some((_, path, _)) = &block.trait_ {
+            if let Some((path, _)) = &block.trait_ {
                 checker.visit_path(path);
             }
         });

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use russh_sftp::client::RawSftpSession;
 use russh_sftp::client::error::Error as SftpError;
 use russh_sftp::extensions::{FSYNC, HardlinkExtension};
-use russh_sftp::protocol::{File, FileAttributes, OpenFlags, Packet, StatusCode};
+use russh_sftp::protocol::{File, FileAttributes, OpenFlags, Packet, SftpHandle, StatusCode};
 use std::ops::Range;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -102,7 +102,11 @@ impl SftpSession {
     }
 
     /// Closes a handle, and returns the result of the work that was done with it.
-    async fn close<T>(&self, handle: String, result: Result<T, SftpError>) -> Result<T, SftpError> {
+    async fn close<T>(
+        &self,
+        handle: SftpHandle,
+        result: Result<T, SftpError>,
+    ) -> Result<T, SftpError> {
         // After any other error the connection is dropped, and may already be dead.
         if matches!(&result, Err(error) if !matches!(error, SftpError::Status(_))) {
             return result;
@@ -148,7 +152,7 @@ impl SftpSession {
     }
 
     /// Creates or truncates a file. A new file is readable only by its owner from the start.
-    async fn create(&self, path: &str) -> Result<String, SftpError> {
+    async fn create(&self, path: &str) -> Result<SftpHandle, SftpError> {
         let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
         let attributes = FileAttributes {
             permissions: Some(FILE_MODE),
@@ -175,7 +179,11 @@ impl SftpSession {
         self.close(handle, written).await
     }
 
-    async fn write_content(&self, handle: &str, content: &mut Content) -> Result<(), SftpError> {
+    async fn write_content(
+        &self,
+        handle: &SftpHandle,
+        content: &mut Content,
+    ) -> Result<(), SftpError> {
         let (mut in_flight, mut offset) = (FuturesUnordered::new(), 0);
         while let Some(chunk) = content.next().await? {
             for bytes in chunk.chunks(WRITE_BYTES) {
@@ -190,7 +198,7 @@ impl SftpSession {
         self.sync(handle).await
     }
 
-    async fn sync(&self, handle: &str) -> Result<(), SftpError> {
+    async fn sync(&self, handle: &SftpHandle) -> Result<(), SftpError> {
         if !self.can_sync {
             return Ok(());
         }
@@ -210,7 +218,7 @@ impl SftpSession {
         self.close(handle, read).await
     }
 
-    async fn read_range(&self, handle: &str, range: Range<u64>) -> Result<Bytes, SftpError> {
+    async fn read_range(&self, handle: &SftpHandle, range: Range<u64>) -> Result<Bytes, SftpError> {
         let length = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
         let end = |start: u64| range.end.min(start + REQUEST_BYTES as u64);
         let parts = range.clone().step_by(REQUEST_BYTES);
@@ -226,7 +234,11 @@ impl SftpSession {
 
     /// Reads one part of a range, repeating the request if the server returns fewer bytes than
     /// requested.
-    async fn read_part(&self, handle: &str, range: Range<u64>) -> Result<Vec<u8>, SftpError> {
+    async fn read_part(
+        &self,
+        handle: &SftpHandle,
+        range: Range<u64>,
+    ) -> Result<Vec<u8>, SftpError> {
         let mut part = Vec::new();
         loop {
             let start = range.start + part.len() as u64;

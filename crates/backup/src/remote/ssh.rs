@@ -141,18 +141,16 @@ impl client::Handler for HostKey {
 
 /// Logs in and starts an SFTP session, which lasts as long as the returned connection.
 pub(super) async fn connect(login: &Login) -> Result<(Handle<HostKey>, SftpSession), Failure> {
-    let config = client::Config {
-        keepalive_interval: Some(KEEPALIVE_INTERVAL),
-        nodelay: true,
-        preferred: Preferred {
-            cipher: CIPHERS.as_slice().into(),
-            kex: [&*Preferred::DEFAULT.kex, &NIST_KEY_EXCHANGES]
-                .concat()
-                .into(),
-            key: login.host_key_algorithms().into(),
-            ..Preferred::DEFAULT
-        },
-        ..client::Config::default()
+    let mut config = client::Config::default();
+    config.keepalive_interval = Some(KEEPALIVE_INTERVAL);
+    config.nodelay = true;
+    config.preferred = Preferred {
+        cipher: CIPHERS.as_slice().into(),
+        kex: [&*Preferred::DEFAULT.kex, &NIST_KEY_EXCHANGES]
+            .concat()
+            .into(),
+        key: login.host_key_algorithms().into(),
+        ..Preferred::DEFAULT
     };
     let address = (login.host.as_str(), login.port);
     let mut connection = client::connect(Arc::new(config), address, HostKey(login.clone())).await?;

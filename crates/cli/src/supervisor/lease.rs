@@ -375,7 +375,7 @@ impl Lease {
             };
             let renewed = tokio::select! {
                 () = stop_at.wait() => None,
-                renewed = renewal => Some(renewed).filter(|_| !stop_at.has_passed()),
+                renewed = renewal => (!stop_at.has_passed()).then_some(renewed),
             };
             match renewed {
                 Some((sent, Ok(Reply::Granted(_)))) => (grant.sent, cause) = (sent, None),

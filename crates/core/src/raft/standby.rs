@@ -91,7 +91,7 @@ impl Standby {
         let one_more = |others: usize| (2 * (others + 1) < voters).then_some(others + 1);
         let taken = self
             .voters
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
         taken.ok().map(|_| StandbySlot(self))
     }
 }

@@ -90,7 +90,7 @@ impl CommitDelay {
         let one_less = |expected: u64| expected.checked_sub(1);
         let before = self
             .expected
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, one_less);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, one_less);
         if before == Ok(1) {
             self.all_arrived.notify_one();
         }
@@ -101,7 +101,7 @@ impl CommitDelay {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX) / 8;
         let update = |us: u64| Some(us - us / 8 + took);
         self.entry_us
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, update)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, update)
             .ok();
     }
 

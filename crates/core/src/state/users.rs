@@ -33,7 +33,6 @@ impl UserRecords {
     }
 
     /// Returns all users in the order of their names.
-    #[must_use]
     pub fn all(&self) -> impl ExactSizeIterator<Item = (&String, &Bytes)> {
         self.records.iter()
     }

@@ -179,7 +179,7 @@ impl LogStore for FaultyLog {
         let fewer = |syncing_checks: u64| syncing_checks.checked_sub(1);
         let previous = self
             .syncing_checks
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, fewer);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, fewer);
         previous.is_ok()
     }
 }

@@ -38,7 +38,7 @@ impl Memory {
         let more = |used| Some(used + BLOCK_BYTES).filter(|sum| *sum <= self.bytes_max);
         let taken = self
             .used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         taken.map(drop).map_err(|_| DiskError::Overlay {
             path: path.to_owned(),
             limit_bytes: self.bytes_max,

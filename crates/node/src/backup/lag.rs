@@ -16,7 +16,7 @@ impl Lag {
         self.0.retain(|(end, _)| Some(*end) > stored);
         if self.0.len() == RANGES_MAX {
             // Joining neighbors during an outage can only overstate the lag.
-            let pairs = self.0.make_contiguous().chunks_exact(2);
+            let pairs = self.0.make_contiguous().as_chunks::<2>().0.iter();
             self.0 = pairs.map(|pair| (pair[1].0, pair[0].1)).collect();
         }
         self.0.push_back((last, now_ms));

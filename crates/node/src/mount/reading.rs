@@ -321,7 +321,7 @@ impl PageReader {
         let (running, order) = (&self.inline_reads, Ordering::Relaxed);
         let enter = |running: usize| (running < inline_writes_max()).then_some(running + 1);
         let is_few = numbers.len() <= FEW_PAGES_MAX;
-        let read = if is_few && running.fetch_update(order, order, enter).is_ok() {
+        let read = if is_few && running.try_update(order, order, enter).is_ok() {
             let read = read_images(pin, numbers);
             running.fetch_sub(1, order);
             read

@@ -45,7 +45,7 @@ impl<W: Write> Out<W> {
         self.put(b"X'")?;
         let mut digits = [0; 1024];
         for part in bytes.chunks(digits.len() / 2) {
-            for (two, byte) in digits.chunks_exact_mut(2).zip(part) {
+            for (two, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(part) {
                 two[0] = DIGITS[usize::from(byte >> 4)];
                 two[1] = DIGITS[usize::from(byte & 15)];
             }
@@ -64,9 +64,9 @@ impl<W: Write> Out<W> {
 
     /// Writes a text value from a UTF-16 database.
     pub(super) fn wide_text(&mut self, bytes: &[u8], order: ByteOrder) -> Result<(), ScriptError> {
-        let units = bytes.chunks_exact(2).map(|two| match order {
-            ByteOrder::Little => u16::from_le_bytes([two[0], two[1]]),
-            ByteOrder::Big => u16::from_be_bytes([two[0], two[1]]),
+        let units = bytes.as_chunks().0.iter().map(|&two| match order {
+            ByteOrder::Little => u16::from_le_bytes(two),
+            ByteOrder::Big => u16::from_be_bytes(two),
         });
         match char::decode_utf16(units).collect::<Result<String, _>>() {
             Ok(text) => self.characters(&text),

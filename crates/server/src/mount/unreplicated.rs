@@ -10,7 +10,7 @@ use std::path::Path;
 pub(super) async fn run(markers: Vec<&Path>, node: &Node, options: &ServerOptions) -> Infallible {
     let is_wanted = options.reports_unreplicated && !markers.is_empty();
     let (true, Ok(mounts)) = (is_wanted, node.named_mounts()) else {
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await;
     };
     let mut own = vec![options.node.directory.clone()];
     own.extend(options.node.mirrors().map(|(_, path)| path.clone()));

@@ -292,7 +292,7 @@ impl CheckpointState {
                 let dirty = std::mem::take(&mut self.dirty_bytes);
                 let saturating = |bytes: u64| Some(bytes.saturating_sub(dirty));
                 let (all, order) = (&root.memory.dirty_bytes, Ordering::Relaxed);
-                let updated = all.fetch_update(order, order, saturating);
+                let updated = all.try_update(order, order, saturating);
                 updated.expect("the update closure never returns None");
                 root.memory.prune()?;
                 return Ok(true);

@@ -184,8 +184,7 @@ fn mirror_is_consistent_through_schema_changes_loads_and_kills() {
     let stop = Arc::new(AtomicBool::new(false));
     let writers = load(&cluster, &stop);
     let temp_dir = tempfile::tempdir().unwrap();
-    for round in 0..3 {
-        let node = &cluster.nodes[round];
+    for (round, node) in cluster.nodes.iter().enumerate() {
         node.execute_ok(&format!("CREATE TABLE t{round} (a UNIQUE, b)"));
         node.execute_ok(&format!("INSERT INTO t{round} VALUES (1, 2)"));
         node.execute_ok("DELETE FROM notes WHERE rowid % 2 = 0");

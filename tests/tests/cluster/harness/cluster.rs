@@ -29,7 +29,7 @@ impl Cluster {
         let temp_dir = tempfile::tempdir().unwrap();
         let addresses = free_addresses(2 * size);
         let nodes = (1..)
-            .zip(addresses.chunks_exact(2))
+            .zip(addresses.as_chunks::<2>().0)
             .map(|(id, pair)| NodeProcess::new(id, temp_dir.path(), &pair[0], &pair[1]))
             .collect();
         let databases = database().map(|_| &"--databases");

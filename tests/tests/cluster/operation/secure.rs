@@ -41,14 +41,12 @@ fn running_cluster_is_switched_to_tls() {
     let both = [flags("node", &files), vec!["--tls-optional".to_owned()]].concat();
     let bootstrap_flags = cluster.bootstrap_flags();
     for (more, shown) in [(both, "optional"), (flags("node", &files), "on")] {
-        for at in 0..3 {
-            assert!(cluster.nodes[at].stop().success());
+        for node in &mut cluster.nodes {
+            assert!(node.stop().success());
             let all = [bootstrap_flags.clone(), more.clone()].concat();
-            cluster.nodes[at].spawn(&all);
-            until("the node is ready again", || {
-                cluster.nodes[at].is_ready().then_some(())
-            });
-            let tls = &cluster.nodes[at].status()["sqlrep"]["tls"];
+            node.spawn(&all);
+            until("the node is ready again", || node.is_ready().then_some(()));
+            let tls = &node.status()["sqlrep"]["tls"];
             assert_eq!(tls, &json!({ "http": "off", "nodes": shown }));
         }
         let before = load.acknowledged();

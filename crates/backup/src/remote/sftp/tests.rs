@@ -15,7 +15,8 @@ use russh::server::{self, Auth, ChannelOpenHandle, Msg, Response, Session};
 use russh::{Channel, ChannelId, Preferred, cipher, kex};
 use russh_sftp::extensions::HardlinkExtension;
 use russh_sftp::protocol::{
-    Attrs, Data, File, FileAttributes, Handle, Name, OpenFlags, Packet, Status, StatusCode, Version,
+    Attrs, Data, File, FileAttributes, Handle, Name, OpenFlags, Packet, SftpHandle, Status,
+    StatusCode, Version,
 };
 use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
@@ -61,7 +62,8 @@ impl Files {
         }
     }
 
-    fn seek(&self, path: &str, offset: u64) -> Result<fs::File, StatusCode> {
+    fn seek(&self, handle: &SftpHandle, offset: u64) -> Result<fs::File, StatusCode> {
+        let path = str::from_utf8(handle.as_bytes()).unwrap();
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -127,21 +129,22 @@ impl russh_sftp::server::Handler for Files {
             self.count_change()?;
             fs::write(self.resolve(&handle), "").map_err(to_code)?;
         }
+        let handle = handle.into();
         self.seek(&handle, 0).map(|_| Handle { id, handle })
     }
 
-    async fn close(&mut self, id: u32, _: String) -> Result<Status, StatusCode> {
+    async fn close(&mut self, id: u32, _: SftpHandle) -> Result<Status, StatusCode> {
         done(id, Ok(()))
     }
 
     async fn read(
         &mut self,
         id: u32,
-        path: String,
+        handle: SftpHandle,
         offset: u64,
         length: u32,
     ) -> Result<Data, StatusCode> {
-        let (file, mut data) = (self.seek(&path, offset)?, Vec::new());
+        let (file, mut data) = (self.seek(&handle, offset)?, Vec::new());
         match file
             .take(length.min(30_000).into())
             .read_to_end(&mut data)
@@ -155,12 +158,12 @@ impl russh_sftp::server::Handler for Files {
     async fn write(
         &mut self,
         id: u32,
-        path: String,
+        handle: SftpHandle,
         offset: u64,
         data: Vec<u8>,
     ) -> Result<Status, StatusCode> {
         self.count_change()?;
-        done(id, self.seek(&path, offset)?.write_all(&data))
+        done(id, self.seek(&handle, offset)?.write_all(&data))
     }
 
     async fn opendir(&mut self, id: u32, handle: String) -> Result<Handle, StatusCode> {
@@ -170,10 +173,11 @@ impl russh_sftp::server::Handler for Files {
             self.unread
                 .push(File::new(entry.file_name().to_str().unwrap(), attributes));
         }
+        let handle = handle.into();
         Ok(Handle { id, handle })
     }
 
-    async fn readdir(&mut self, id: u32, _: String) -> Result<Name, StatusCode> {
+    async fn readdir(&mut self, id: u32, _: SftpHandle) -> Result<Name, StatusCode> {
         let files = vec![self.unread.pop().ok_or(StatusCode::Eof)?];
         Ok(Name { id, files })
     }
@@ -274,16 +278,15 @@ impl Server {
         )
         .unwrap();
         let host_key = ecdsa.public_key().to_openssh().unwrap();
-        let config = Arc::new(server::Config {
-            keys: vec![Ed25519Keypair::from_seed(&[1; 32]).into(), ecdsa],
-            auth_rejection_time: Duration::ZERO,
-            preferred: Preferred {
-                cipher: vec![cipher::AES_256_CTR].into(),
-                kex: vec![kex::ECDH_SHA2_NISTP256].into(),
-                ..Preferred::DEFAULT
-            },
-            ..server::Config::default()
-        });
+        let mut config = server::Config::default();
+        config.keys = vec![Ed25519Keypair::from_seed(&[1; 32]).into(), ecdsa];
+        config.auth_rejection_time = Duration::ZERO;
+        config.preferred = Preferred {
+            cipher: vec![cipher::AES_256_CTR].into(),
+            kex: vec![kex::ECDH_SHA2_NISTP256].into(),
+            ..Preferred::DEFAULT
+        };
+        let config = Arc::new(config);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let changes_left = Arc::new(AtomicUsize::new(usize::MAX));

@@ -224,7 +224,7 @@ async fn concurrent_writes_are_lost_only_by_force() {
         let fixture = Box::pin(Fixture::start(Mode::Page)).await;
         let mut acknowledged = Vec::new();
         let write = async {
-            for id in 2.. {
+            for id in 2..i64::MAX {
                 let insert = Request::execute(format!("INSERT INTO t (id) VALUES ({id})"));
                 if let Ok(response) = fixture.follower().execute(insert).await {
                     acknowledged.push((id, response.entry.unwrap().index));
