@@ -73,7 +73,7 @@ pub(crate) fn redirect(call: &Call<'_>, status: StatusCode) -> Result<Response, 
         .full_path
         .strip_suffix(call.path)
         .unwrap_or(call.full_path);
-    let location = HeaderValue::try_from(format!("{prefix}/console/"));
+    let location = HeaderValue::from_bytes(format!("{prefix}/console/").as_bytes());
     let mut response = empty(status);
     let location = location.map_err(|_| ApiError::NoSuchPath)?;
     response.headers_mut().insert(LOCATION, location);

@@ -433,7 +433,7 @@ pub(crate) fn json_response(body: Bytes) -> Response {
 /// Builds a redirect. A location that is not a valid header value is treated as an unreachable
 /// leader.
 fn redirect(status: StatusCode, location: &str) -> Response {
-    let Ok(location) = HeaderValue::from_str(location) else {
+    let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) else {
         return error_response(&ApiError::LeaderUnreachable, false);
     };
     let mut response = with_body(status, Bytes::new(), "application/json; charset=utf-8");

@@ -102,7 +102,7 @@ impl TestApi {
     ) -> Response {
         let mut builder = HttpRequest::builder().method(method).uri(target);
         for (name, value) in headers {
-            builder = builder.header(*name, *value);
+            builder = builder.header(*name, value.as_bytes());
         }
         let body = Full::new(Bytes::from(body.to_owned()));
         let request = builder.body(body).unwrap();

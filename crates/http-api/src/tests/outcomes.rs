@@ -164,6 +164,10 @@ async fn redirect_goes_to_the_leader_with_the_query_unchanged() {
         );
         assert!(api.calls().is_empty());
     }
+    // Some clients don't encode such characters.
+    let unencoded = "/db/query?q=SELECT+'Zoë'&redirect";
+    let response = follower().serve().send("GET", unencoded, "", "").await;
+    assert_eq!(response.status, 301, "{}", response.body);
     for (target, on) in [
         ("/db/query?q=x&redirect&level=none", follower()),
         ("/db/query?q=x", follower()),
