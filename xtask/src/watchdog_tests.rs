@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-const TEST_BINARY: &str = "deps/tests-0123456789abcdef";
+const TEST_BINARY: &str = "out/tests-0123456789abcdef";
 
 /// Starts an orphan that ignores Ctrl-C. It inherits standard error, so [`run`] can't return while
 /// the orphan lives.
@@ -71,7 +71,7 @@ fn a_signal_to_either_process_ends_all_processes() {
 
 #[test]
 fn only_tests_have_a_timeout() {
-    for path in [TEST_BINARY, "examples/xtask-0123456789abcdef", "rust_out"] {
+    for path in [TEST_BINARY, "rust_out"] {
         assert!(
             run(path, "soon", "true")
                 .1
