@@ -118,15 +118,14 @@ impl Stored {
 }
 
 /// Returns the rows of a query as the releases did, which replaced the bytes of an untyped BLOB
-/// that aren't UTF-8.
+/// that aren't UTF-8. Such a query now needs `blob_array`.
 fn rows_as_recorded(node: &Client, sql: &str) -> Value {
-    let path = "/db/query?level=linearizable&blob_array";
-    let (status, mut response) = node.post(path, &json!([sql])).unwrap();
-    assert_eq!(status, 200, "{response}");
-    let result = &mut response["results"][0];
-    assert!(result["columns"].is_array(), "{result}");
-    let mut rows = result["values"].take();
-    let values = rows.as_array_mut().into_iter().flatten();
+    match node.rows(sql, "linearizable") {
+        Err(error) if error.contains("blob_array") => {}
+        rows => return rows.unwrap(),
+    }
+    let mut rows = node.rows(sql, "linearizable&blob_array").unwrap();
+    let values = rows.as_array_mut().unwrap().iter_mut();
     for value in values.flat_map(|row| row.as_array_mut().unwrap()) {
         if value.is_array() {
             let bytes: Vec<u8> = serde_json::from_value(value.take()).unwrap();
