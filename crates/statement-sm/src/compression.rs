@@ -66,8 +66,11 @@ mod tests {
 
     #[test]
     fn wrong_declared_length_is_rejected() {
+        // The library rejects a length to which the block couldn't expand.
+        let too_long = [&b"\xfe\x01\0\0\x01"[..], &vec![0; 1 << 17]].concat();
         for (bytes, why) in [
-            (&b"\xfe\x01\0\0\x01\x10a"[..], "16777217 bytes"),
+            (&too_long[..], "16777217 bytes"),
+            (b"\xfe\x01\0\0\x01\x10a", "16777217"),
             (b"\xfe\x02\0\0\0\x10a", "shorter than its declared length"),
             (b"\xfe\0\0\0\0\x10a", "decompression failed"),
             (b"\xfe\x01", "decompression failed"),
