@@ -2,8 +2,9 @@
 //!
 //! A program that calls SQLite through `dlopen` and `dlsym` bypasses the wrappers of the open
 //! functions. Wrapping those two would change their results, which depend on their caller. But
-//! since version 3.37, SQLite reads the variable `SQLITE_TMPDIR` just after it has registered its
-//! own VFS, and by then the program has made its calls of `sqlite3_config`.
+//! SQLite 3.37 to 3.50 reads the variable `SQLITE_TMPDIR` just after it has registered its own VFS,
+//! and by then the program has made its calls of `sqlite3_config`. Most later versions don't, and
+//! need `SQLREP_LIBRARY_EAGER`.
 
 use std::ffi::{CStr, c_void};
 use std::ptr;

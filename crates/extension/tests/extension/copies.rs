@@ -82,11 +82,14 @@ fn a_copy_fails_and_names_the_backup_command() {
 #[test]
 fn no_way_of_reading_works_in_any_mode() {
     let script = "
+# Python lacks os.copy_file_range if it was built for an old C library.
+def copy_range(file):
+    if libc.copy_file_range(file, None, new(), None, ctypes.c_size_t(4), 0) < 0: raise OSError
 ways = [
     lambda file: os.read(file, 4),
     lambda file: os.pread(os.dup(file), 4, 0),
     lambda file: os.sendfile(new(), file, 0, 4),
-    lambda file: os.copy_file_range(file, new(), 4),
+    copy_range,
     lambda file: mmap.mmap(file, 4, mmap.MAP_PRIVATE, mmap.PROT_READ),
     lambda file: fcntl.lockf(file, fcntl.LOCK_SH) or os.read(file, 4),
 ]

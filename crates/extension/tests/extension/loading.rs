@@ -65,13 +65,15 @@ fn listed_path_must_be_a_marker() {
 #[test]
 fn system_sqlite_can_be_loaded_with_dlopen() {
     let (node, library) = (Node::start(), Library::new());
+    // The name alone would select the SQLite that some builds of Python bring along.
+    let system = output(Command::new("cc").arg("-print-file-name=libsqlite3.so.0"));
     let program = "import ctypes, sys\n\
-                   c, db = ctypes.CDLL('libsqlite3.so.0'), ctypes.c_void_p()\n\
+                   c, db = ctypes.CDLL(sys.argv[2]), ctypes.c_void_p()\n\
                    c.sqlite3_open(sys.argv[1].encode(), ctypes.byref(db))\n\
                    print(c.sqlite3_exec(db, b'CREATE TABLE t (v)', None, None, None))";
     let mut python = library.preloaded("python3");
     python.args(["-c", program]).arg(node.marker("a", |_| {}));
-    assert_eq!(output(&mut python), "0\n");
+    assert_eq!(output(python.arg(system.trim())), "0\n");
 }
 
 /// The drivers of Ruby, Perl and Tcl use these functions.

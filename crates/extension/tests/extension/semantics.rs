@@ -288,7 +288,7 @@ fn ordinary_files_keep_their_locks(c: &mut Context<'_>) {
 /// Runs a statement in a process without the extension, and returns its error message.
 fn run_without_extension(path: &Path, sql: &str) -> String {
     let program = "import sqlite3, sys\n\
-                   connection = sqlite3.connect(sys.argv[1], 0, isolation_level=None)\n\
+                   connection = sqlite3.connect(sys.argv[1], timeout=0, isolation_level=None)\n\
                    try: connection.execute(sys.argv[2])\n\
                    except sqlite3.Error as error: print(error, end='')";
     let mut python = Command::new("python3");
