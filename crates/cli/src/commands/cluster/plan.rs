@@ -231,24 +231,15 @@ mod tests {
     fn saved_plan_is_reused_and_a_different_size_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let saved = directory.path().join("new");
-        let addresses = free_addresses(4).unwrap();
-        let listeners = [0, 1, 2, 3].map(|index| TcpListener::bind(&addresses[index]).unwrap());
-        let port = |index: usize| listeners[index].local_addr().unwrap().port();
-        let node = |id, index| NodePorts {
-            id,
-            http_port: port(index),
-            raft_port: port(index + 1),
-        };
-        let plan = Plan {
-            nodes: vec![node(1, 0), node(2, 2)],
-        };
+        let plan = Plan::allocate_anywhere(2).unwrap();
         plan.save(&saved).unwrap();
-        let error = Plan::open(&saved, 2, 4001, true).unwrap_err();
-        assert!(error.to_string().contains("in use"), "{error}");
-        drop(listeners);
         assert_eq!(Plan::open(&saved, 2, 4001, true).unwrap().0, plan);
         let error = Plan::open(&saved, 3, 4001, true).unwrap_err();
         assert!(error.to_string().contains("pass --nodes 2"), "{error}");
+        // This comes last, because a child that another test starts can keep the listener open.
+        let _listener = TcpListener::bind(plan.nodes[1].raft()).unwrap();
+        let error = Plan::open(&saved, 2, 4001, true).unwrap_err();
+        assert!(error.to_string().contains("in use"), "{error}");
     }
 
     #[test]
