@@ -128,8 +128,11 @@ impl Table {
     pub(crate) fn attributes(&self, sqlite: &Connection, column: &str) -> Result<(String, bool)> {
         let (_, collation, _, _, autoincrement) =
             sqlite.column_metadata(Some(self.schema), &self.name, column)?;
-        let collation = collation.unwrap_or_default().to_string_lossy();
-        Ok((collation.to_ascii_uppercase(), autoincrement))
+        let collation = collation.unwrap_or_default();
+        Ok((
+            collation.to_string_lossy().to_ascii_uppercase(),
+            autoincrement,
+        ))
     }
 
     pub(crate) fn constraint_indexes(&self, sqlite: &Connection) -> Result<Vec<ConstraintIndex>> {

@@ -253,7 +253,7 @@ fn scan(sqlite: &Connection, host: &mut dyn Host, sql: &str) -> Result<Vec<Strin
 pub fn sql_message(error: Error) -> Result<String> {
     match error {
         Error::SqliteFailure(error, Some(msg)) | Error::SqlInputError { error, msg, .. }
-            if error.extended_code & 0xff == ffi::SQLITE_ERROR =>
+            if error.extended_code.get() & 0xff == ffi::SQLITE_ERROR =>
         {
             Ok(msg)
         }

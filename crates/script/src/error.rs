@@ -228,11 +228,13 @@ pub(crate) fn failed(operation: &'static str) -> impl Fn(rusqlite::Error) -> Scr
 pub(crate) fn code_and_message(error: &rusqlite::Error) -> (i32, String) {
     match error {
         rusqlite::Error::SqliteFailure(error, Some(message)) => {
-            (error.extended_code, message.clone())
+            (error.extended_code.get(), message.clone())
         }
-        rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg.clone()),
+        rusqlite::Error::SqlInputError { error, msg, .. } => {
+            (error.extended_code.get(), msg.clone())
+        }
         other => {
-            let code = other.sqlite_error().map(|error| error.extended_code);
+            let code = other.sqlite_error().map(|error| error.extended_code.get());
             (code.unwrap_or(ffi::SQLITE_ERROR), other.to_string())
         }
     }

@@ -2,13 +2,11 @@
 //! before a call returns its future, so that the future is `Send` whatever their types are.
 
 use crate::{Parameter, Statement, Value};
-use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
+use rusqlite::types::{ToSql, ValueRef};
+use sqlrep_vfs::with_bound_value;
 use std::collections::BTreeMap;
 
 pub use crate::parameter_names::parameter_names;
-
-/// SQLite's default limit on the size of a value.
-const VALUE_BYTES_MAX: usize = 1_000_000_000;
 
 /// The reason why parameters don't fit their statement. A retry is useless.
 #[derive(Debug, thiserror::Error)]
@@ -27,18 +25,13 @@ pub enum BindError {
 ///
 /// Returns why the value can't be replicated.
 pub fn convert(value: &dyn ToSql) -> Result<Value, String> {
-    match value.to_sql().map_err(|error| error.to_string())? {
-        ToSqlOutput::Borrowed(ValueRef::Text(bytes)) => String::from_utf8(bytes.to_vec())
+    let read = |bound: ValueRef<'_>| match bound {
+        ValueRef::Text(bytes) => String::from_utf8(bytes.to_vec())
             .map(Value::Text)
             .map_err(|error| format!("{error}; bind the bytes as a BLOB")),
-        ToSqlOutput::Borrowed(value) => Ok(value.into()),
-        ToSqlOutput::Owned(value) => Ok(ValueRef::from(&value).into()),
-        ToSqlOutput::ZeroBlob(bytes) => match usize::try_from(bytes) {
-            Ok(bytes @ ..=VALUE_BYTES_MAX) => Ok(Value::Blob(vec![0; bytes])),
-            _ => Err(format!("a BLOB of {bytes} bytes is too large")),
-        },
-        _ => Err("a pointer or a function's argument can't be replicated".to_owned()),
-    }
+        other => Ok(other.into()),
+    };
+    with_bound_value(value, read).map_err(|error| error.to_string())?
 }
 
 /// The parameters of a statement. Every parameter needs a value, and every value must be used.

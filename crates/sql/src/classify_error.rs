@@ -90,9 +90,13 @@ pub(crate) fn too_large(pages_max: u32) -> String {
 /// Returns the extended result code and SQLite's message.
 pub(crate) fn code_and_message(error: rusqlite::Error) -> (i32, String) {
     match error {
-        rusqlite::Error::SqliteFailure(error, Some(message)) => (error.extended_code, message),
-        rusqlite::Error::SqliteFailure(error, None) => (error.extended_code, error.to_string()),
-        rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
+        rusqlite::Error::SqliteFailure(error, Some(message)) => {
+            (error.extended_code.get(), message)
+        }
+        rusqlite::Error::SqliteFailure(error, None) => {
+            (error.extended_code.get(), error.to_string())
+        }
+        rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code.get(), msg),
         // An error from rusqlite rather than from SQLite is always a node-local failure.
         other => (ffi::SQLITE_INTERNAL, other.to_string()),
     }

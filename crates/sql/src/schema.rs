@@ -112,7 +112,7 @@ pub(crate) fn attribute(failure: SqlFailure) -> SqlFailure {
 fn has_content_code(error: &rusqlite::Error) -> bool {
     match error {
         rusqlite::Error::SqliteFailure(error, _) | rusqlite::Error::SqlInputError { error, .. } => {
-            is_content_code(error.extended_code)
+            is_content_code(error.extended_code.get())
         }
         _ => false,
     }

@@ -5,7 +5,7 @@ use crate::control::text_bytes::{self, Encoder};
 use crate::control::unenforced_drop;
 use crate::result_memory::ResultReservation;
 use crate::{Parameter, Rows, Value};
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{Row, Statement, ToSql, ffi};
 use sqlrep_vfs::read_value;
 use std::time::Duration;
@@ -75,14 +75,14 @@ impl<'a> Arguments<'a> {
 }
 
 impl ToSql for Value {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(ToSqlOutput::Borrowed(match self {
-            Self::Null => ValueRef::Null,
-            Self::Integer(integer) => ValueRef::Integer(*integer),
-            Self::Real(real) => ValueRef::Real(*real),
-            Self::Text(text) => ValueRef::Text(text.as_bytes()),
-            Self::Blob(bytes) => ValueRef::Blob(bytes),
-        }))
+    fn to_sql(&self, target: Assign<'_>) -> rusqlite::Result<()> {
+        match self {
+            Self::Null => target.assign_null(),
+            Self::Integer(integer) => target.assign_int(*integer),
+            Self::Real(real) => target.assign_real(*real),
+            Self::Text(text) => target.assign_transient_text(text),
+            Self::Blob(bytes) => target.assign_transient_blob(bytes),
+        }
     }
 }
 

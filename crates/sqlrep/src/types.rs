@@ -4,7 +4,7 @@
 //! types of chrono, uuid or `serde_json`, enable that feature of rusqlite in your own manifest.
 
 pub use rusqlite::types::{
-    FromSql, FromSqlError, FromSqlResult, Null, ToSql, ToSqlOutput, Type, Value, ValueRef,
+    Assign, FromSql, FromSqlError, FromSqlResult, Null, ToSql, Type, Value, ValueRef,
 };
 
 /// The error of [`ToSql::to_sql`]. Wrap your own error in its variant `ToSqlConversionFailure`.

@@ -99,7 +99,7 @@ impl Bases {
 impl Counters {
     /// Registers the virtual table and the functions on a new connection.
     pub(crate) fn install(&self, sqlite: &Connection) -> Result<()> {
-        const MODULE: &Module<'static, CountingTable> = &Module::update_module();
+        const MODULE: &Module<CountingTable> = &Module::update_module();
         sqlite.create_module(COUNTERS_TABLE, MODULE, Some(self.clone()))?;
         self.function(sqlite, "changes", |all| all.changes)?;
         self.function(sqlite, "total_changes", |all| all.total_changes)?;
@@ -218,18 +218,21 @@ struct CountingTable {
     counters: Counters,
 }
 
+// SAFETY: the pointers belong to the table's connection, which one thread uses at a time.
+unsafe impl Send for CountingTable {}
+
 // SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
-unsafe impl VTab<'_> for CountingTable {
+unsafe impl VTab for CountingTable {
     type Aux = Counters;
-    type Cursor = CountingCursor;
+    type Cursor<'a> = CountingCursor;
 
     fn connect(
         db: &mut VTabConnection,
         counters: Option<&Counters>,
-        _module: &[u8],
-        _database: &[u8],
-        _table: &[u8],
-        _arguments: &[&[u8]],
+        _module: &str,
+        _database: &str,
+        _table: &str,
+        _arguments: &[&str],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         db.config(VTabConfig::DirectOnly)?;
         let base = ffi::sqlite3_vtab::default();
@@ -242,18 +245,18 @@ unsafe impl VTab<'_> for CountingTable {
         Ok(true)
     }
 
-    fn open(&mut self) -> Result<CountingCursor> {
+    fn open(&self) -> Result<CountingCursor> {
         let base = ffi::sqlite3_vtab_cursor::default();
         let rows_left = self.counters.bases().rows;
         Ok(CountingCursor { base, rows_left })
     }
 }
 
-impl CreateVTab<'_> for CountingTable {
+impl CreateVTab for CountingTable {
     const KIND: VTabKind = VTabKind::EponymousOnly;
 }
 
-impl UpdateVTab<'_> for CountingTable {
+impl UpdateVTab for CountingTable {
     fn delete(&mut self, _row: ValueRef<'_>) -> Result<()> {
         Ok(())
     }
@@ -279,7 +282,7 @@ struct CountingCursor {
 
 // SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
 unsafe impl VTabCursor for CountingCursor {
-    fn filter(&mut self, _number: c_int, _text: Option<&str>, _args: &Filters<'_>) -> Result<()> {
+    fn filter(&mut self, _number: c_int, _text: Option<&CStr>, _args: &Filters<'_>) -> Result<()> {
         Ok(())
     }
 

@@ -131,6 +131,7 @@ mod writer;
 pub use budget::TransactionBytes;
 pub use built_in::{
     BUILT_IN_EXTENSIONS, BuiltIns, add_built_in_extensions, built_in_argument_count,
+    with_bound_value,
 };
 pub use connection::{Connection, Kind};
 pub use counters::{COUNTERS_TABLE, ConnectionCounters};

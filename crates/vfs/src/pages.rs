@@ -29,7 +29,7 @@ const BY_PGNO: c_int = 1;
 
 /// Registers the table on a new connection.
 pub(crate) fn install(sqlite: &Connection, page_bytes: u32, writes: bool) -> Result<()> {
-    const MODULE: &Module<'static, Pages> = &Module::update_module();
+    const MODULE: &Module<Pages> = &Module::update_module();
     let aux = Aux { page_bytes, writes };
     sqlite.create_module(TABLE, MODULE, Some(aux))
 }
@@ -48,18 +48,21 @@ struct Pages {
     aux: Aux,
 }
 
+// SAFETY: the pointers belong to the table's connection, which one thread uses at a time.
+unsafe impl Send for Pages {}
+
 // SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
-unsafe impl VTab<'_> for Pages {
+unsafe impl VTab for Pages {
     type Aux = Aux;
-    type Cursor = Cursor;
+    type Cursor<'a> = Cursor;
 
     fn connect(
         db: &mut VTabConnection,
         aux: Option<&Aux>,
-        _module: &[u8],
-        _database: &[u8],
-        _table: &[u8],
-        _arguments: &[&[u8]],
+        _module: &str,
+        _database: &str,
+        _table: &str,
+        _arguments: &[&str],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         db.config(VTabConfig::DirectOnly)?;
         // This makes SQLite hold its shared lock, and thus one version, while the table is read.
@@ -113,7 +116,7 @@ unsafe impl VTab<'_> for Pages {
         Ok(true)
     }
 
-    fn open(&mut self) -> Result<Cursor> {
+    fn open(&self) -> Result<Cursor> {
         Ok(Cursor {
             base: ffi::sqlite3_vtab_cursor::default(),
             sqlite: self.sqlite,
@@ -128,12 +131,12 @@ fn is_equal(operator: &IndexConstraintOp) -> bool {
     *operator == IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ
 }
 
-impl CreateVTab<'_> for Pages {
+impl CreateVTab for Pages {
     const KIND: VTabKind = VTabKind::EponymousOnly;
 }
 
 /// Writes fail with the same error as SQLite's own table on a defensive connection.
-impl UpdateVTab<'_> for Pages {
+impl UpdateVTab for Pages {
     fn delete(&mut self, _row: ValueRef<'_>) -> Result<()> {
         Err(read_only())
     }
@@ -231,7 +234,7 @@ fn check(code: c_int) -> Result<()> {
 
 // SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
 unsafe impl VTabCursor for Cursor {
-    fn filter(&mut self, plan: c_int, _text: Option<&str>, arguments: &Filters<'_>) -> Result<()> {
+    fn filter(&mut self, plan: c_int, _text: Option<&CStr>, arguments: &Filters<'_>) -> Result<()> {
         (self.pgno, self.last) = (1, 0);
         if self.aux.writes {
             let text = "sqlite_dbpage can only be read on a connection that doesn't write";

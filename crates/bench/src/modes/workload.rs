@@ -7,7 +7,7 @@
 use crate::BenchError;
 use crate::http::client::post;
 use sqlrep_sql::{Parameter, Request, Shape, Statement, Value};
-use sqlrep_vfs::rusqlite::types::ToSqlOutput;
+use sqlrep_vfs::rusqlite::types::Assign;
 use sqlrep_vfs::rusqlite::{Connection, ToSql, params_from_iter};
 
 /// Number of rows in the table that is updated and read.
@@ -225,12 +225,12 @@ fn one(sqlite: &Connection, sql: &str, values: &[Value]) -> Result<(), BenchErro
 struct Bound<'a>(&'a Value);
 
 impl ToSql for Bound<'_> {
-    fn to_sql(&self) -> sqlrep_vfs::rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(match self.0 {
-            Value::Integer(number) => ToSqlOutput::from(*number),
-            Value::Text(text) => ToSqlOutput::from(text.as_str()),
+    fn to_sql(&self, target: Assign<'_>) -> sqlrep_vfs::rusqlite::Result<()> {
+        match self.0 {
+            Value::Integer(number) => target.assign_int(*number),
+            Value::Text(text) => target.assign_transient_text(text),
             _ => unreachable!("job parameters are only texts and integers"),
-        })
+        }
     }
 }
 

@@ -73,7 +73,7 @@ impl Drop for Python {
 fn code(error: rusqlite::Error) -> i32 {
     match error {
         rusqlite::Error::SqliteFailure(error, _) | rusqlite::Error::SqlInputError { error, .. } => {
-            error.extended_code
+            error.extended_code.get()
         }
         other => panic!("{other}"),
     }

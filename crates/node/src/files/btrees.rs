@@ -4,7 +4,7 @@
 //! defines differently. The schema is therefore replaced with one that describes the same b-trees
 //! and needs nothing, as in SQLite's imposter tables (<https://sqlite.org/imposter.html>).
 
-use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
+use sqlrep_vfs::rusqlite::types::ValueRef;
 use sqlrep_vfs::rusqlite::{Connection, Result, params};
 use std::collections::HashMap;
 
@@ -24,12 +24,10 @@ struct Object {
 }
 
 impl Object {
-    fn text(&self, at: usize) -> ToSqlOutput<'_> {
-        ToSqlOutput::Borrowed(
-            self.texts[at]
-                .as_deref()
-                .map_or(ValueRef::Null, ValueRef::Text),
-        )
+    fn text(&self, at: usize) -> ValueRef<'_> {
+        self.texts[at]
+            .as_deref()
+            .map_or(ValueRef::Null, ValueRef::Text)
     }
 
     /// Returns the name that the b-tree has during a copy.

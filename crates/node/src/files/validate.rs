@@ -10,7 +10,7 @@ use sqlrep_file_format::header::SCHEMA_FORMAT;
 use sqlrep_lexer::quote;
 use sqlrep_service::FileError;
 use sqlrep_sql::{Functions, SqlSettings};
-use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
+use sqlrep_vfs::rusqlite::types::ValueRef;
 use sqlrep_vfs::rusqlite::{self, Connection, ErrorCode, OpenFlags};
 use std::io::{BufReader, BufWriter, Write};
 use std::ops::{Deref, DerefMut};
@@ -127,7 +127,7 @@ pub(super) fn compact(
     let path = ValueRef::Text(copy.path()?.as_os_str().as_encoded_bytes());
     let copied = sqlite
         .pragma_update(None, "page_size", scratch.page_bytes())
-        .and_then(|()| sqlite.execute("VACUUM INTO ?1", [ToSqlOutput::Borrowed(path)]));
+        .and_then(|()| sqlite.execute("VACUUM INTO ?1", [path]));
     copied.map_err(sqlite_error)?;
     schema
         .reveal(&*open(&copy, &Functions::default())?)

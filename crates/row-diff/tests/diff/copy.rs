@@ -2,7 +2,7 @@
 
 use crate::database::Database;
 use rusqlite::config::DbConfig;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, params_from_iter};
 use sqlrep_changes::order::{RowImage, Step, Survey, follows_rows};
 use sqlrep_changes::{Column, SchemaChange, Table, TableChanges, Transaction, Value};
@@ -110,15 +110,13 @@ impl Consumer<'_> {
 
     /// Returns `false` if the statement violates a constraint.
     fn attempt(&self, sql: &str, values: &[Value]) -> bool {
-        let parameters = values.iter().map(|value| {
-            ToSqlOutput::Borrowed(match value {
-                Value::Null => ValueRef::Null,
-                Value::Integer(number) => ValueRef::Integer(*number),
-                Value::Real(number) => ValueRef::Real(*number),
-                Value::Text(text) => ValueRef::Text(text),
-                Value::Blob(blob) => ValueRef::Blob(blob),
-                Value::PartialBlob { .. } => panic!("unexpected partial blob"),
-            })
+        let parameters = values.iter().map(|value| match value {
+            Value::Null => ValueRef::Null,
+            Value::Integer(number) => ValueRef::Integer(*number),
+            Value::Real(number) => ValueRef::Real(*number),
+            Value::Text(text) => ValueRef::Text(text),
+            Value::Blob(blob) => ValueRef::Blob(blob),
+            Value::PartialBlob { .. } => panic!("unexpected partial blob"),
         });
         let mut statement = self.sqlite.prepare_cached(sql).unwrap();
         match statement.execute(params_from_iter(parameters)) {

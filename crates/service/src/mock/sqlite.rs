@@ -223,9 +223,13 @@ fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Outco
 
 fn sql_error(error: rusqlite::Error) -> SqlError {
     let (code, message) = match error {
-        rusqlite::Error::SqliteFailure(error, Some(message)) => (error.extended_code, message),
-        rusqlite::Error::SqliteFailure(error, None) => (error.extended_code, error.to_string()),
-        rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
+        rusqlite::Error::SqliteFailure(error, Some(message)) => {
+            (error.extended_code.get(), message)
+        }
+        rusqlite::Error::SqliteFailure(error, None) => {
+            (error.extended_code.get(), error.to_string())
+        }
+        rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code.get(), msg),
         other => (1, other.to_string()),
     };
     SqlError { code, message }

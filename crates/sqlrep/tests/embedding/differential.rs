@@ -2,7 +2,7 @@
 
 use crate::{MODES, SCHEMA, assert_fails, single, sum};
 use rusqlite::Connection;
-use sqlrep::types::{FromSql, ToSql, ToSqlOutput, Value, ValueRef};
+use sqlrep::types::{FromSql, ToSql, Value, ValueRef};
 use sqlrep::{Error, Row, named_params, params, params_from_iter};
 
 /// A result, in which an error is reduced to SQLite's code if it has one.
@@ -18,8 +18,8 @@ fn ours<T>(result: sqlrep::Result<T>) -> Outcome<T> {
 
 fn theirs<T>(result: rusqlite::Result<T>) -> Outcome<T> {
     result.map_err(|error| match error {
-        rusqlite::Error::SqlInputError { error, .. } => Some(error.extended_code),
-        error => error.sqlite_error().map(|error| error.extended_code),
+        rusqlite::Error::SqlInputError { error, .. } => Some(error.extended_code.get()),
+        error => error.sqlite_error().map(|error| error.extended_code.get()),
     })
 }
 
@@ -170,7 +170,7 @@ async fn parameters_match_rusqlite() {
             .await,
         Error::Misuse(_)
     );
-    let invalid = ToSqlOutput::Borrowed(ValueRef::Text(b"\xff"));
+    let invalid = ValueRef::Text(b"\xff");
     assert_fails!(
         one.db.query("SELECT ?", params![invalid]).await,
         Error::Conversion(_)

@@ -7,8 +7,8 @@
 
 use super::sql_error;
 use crate::meter::Meter;
-use rusqlite::types::{FromSql, ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Error, Result, ffi, params_from_iter};
+use rusqlite::types::{FromSql, ToSql, ValueRef};
+use rusqlite::{Connection, Error, Params, Result, Row, ffi, params_from_iter};
 use std::cell::OnceCell;
 use std::ffi::{c_char, c_int};
 use std::ptr;
@@ -61,6 +61,23 @@ fn unmetered<T>(act: impl FnOnce() -> T) -> T {
 
 /// Returns the value of a query, which runs on this thread's private connection.
 pub(super) fn evaluate<T: FromSql>(sql: &str, arguments: &[ValueRef<'_>]) -> Result<T> {
+    query(sql, params_from_iter(arguments), |row| row.get(0))
+}
+
+/// Passes what `value` binds to `read`. rusqlite's values reveal themselves only to a statement.
+///
+/// # Errors
+///
+/// Fails if `value` can't be bound.
+pub fn with_bound_value<T>(value: &dyn ToSql, read: impl FnOnce(ValueRef<'_>) -> T) -> Result<T> {
+    query("SELECT ?", [value], |row| row.get_ref(0).map(read))
+}
+
+fn query<T>(
+    sql: &str,
+    parameters: impl Params,
+    read: impl FnOnce(&Row<'_>) -> Result<T>,
+) -> Result<T> {
     let run = |private: &OnceCell<Connection>| {
         let sqlite = match private.get() {
             Some(sqlite) => sqlite,
@@ -69,9 +86,8 @@ pub(super) fn evaluate<T: FromSql>(sql: &str, arguments: &[ValueRef<'_>]) -> Res
                 private.get_or_init(|| opened)
             }
         };
-        let arguments = arguments.iter().copied().map(ToSqlOutput::Borrowed);
         let mut statement = sqlite.prepare_cached(sql)?;
-        in_c_locale(|| statement.query_row(params_from_iter(arguments), |row| row.get(0)))
+        in_c_locale(|| statement.query_row(parameters, read))
     };
     unmetered(|| PRIVATE.with(run))
 }

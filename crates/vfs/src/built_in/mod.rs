@@ -25,6 +25,7 @@ mod vector_input;
 mod vector_search;
 mod vector_tables;
 
+pub use library::with_bound_value;
 use rusqlite::{Connection, Error, Result, ffi};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};

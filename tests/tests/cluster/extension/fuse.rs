@@ -86,7 +86,7 @@ fn number(connection: &Connection, sql: &str) -> rusqlite::Result<i64> {
 }
 
 fn code<T: std::fmt::Debug>(result: rusqlite::Result<T>) -> i32 {
-    result.unwrap_err().sqlite_error().unwrap().extended_code
+    result.unwrap_err().sqlite_extended_error_code().unwrap()
 }
 
 fn run_under_mount(cluster: &Mounted, node: usize, script: &str) -> Run {

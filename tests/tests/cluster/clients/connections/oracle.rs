@@ -117,7 +117,7 @@ fn failure(error: Error) -> Failure {
             msg: message,
             ..
         } => Failure {
-            code: Some(error.extended_code.into()),
+            code: Some(error.extended_code.get().into()),
             message,
         },
         other => panic!("unexpected error from SQLite: {other:?}"),
