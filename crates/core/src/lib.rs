@@ -69,6 +69,7 @@ mod panic_alarm;
 mod peers;
 mod raft;
 mod read;
+mod rules;
 mod settings;
 mod state;
 mod state_machine;
@@ -104,6 +105,8 @@ pub use panic_alarm::PanicAlarm;
 pub use peers::{NoPeerService, PeerError, PeerService, describe_entry, describe_frame};
 pub use raft::Role;
 pub use read::ReadPermit;
+#[doc(hidden)]
+pub use rules::ExecutionRules;
 pub use settings::Settings;
 pub use sqlrep_env::Retry;
 #[doc(hidden)]

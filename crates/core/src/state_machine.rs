@@ -532,6 +532,13 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
+    /// Returns the versions of the commands, if every node executes them and an upgrade can change
+    /// their results.
+    #[doc(hidden)]
+    fn rules(&self) -> Option<&dyn crate::ExecutionRules> {
+        None
+    }
+
     /// Returns whether a restart from the applied state would apply later entries in the same way.
     #[doc(hidden)]
     fn is_settled(&self) -> bool {

@@ -186,6 +186,13 @@ pub trait Transport: Send + Sync {
         0
     }
 
+    /// Returns the newest version of the [rules](crate::ExecutionRules) that `node` has announced.
+    /// Without a handshake, a node is assumed to run this release.
+    #[doc(hidden)]
+    fn newest_rules(&self, _node: NodeId) -> Option<u8> {
+        None
+    }
+
     /// Rejects new links and closes existing links.
     fn close(&self);
 }

@@ -276,6 +276,10 @@ impl sqlrep_replica::Mode for Machine {
         Some(self)
     }
 
+    fn rules(&self) -> Option<&dyn sqlrep_core::ExecutionRules> {
+        either!(kind of self, it => StateMachine::rules(&**it))
+    }
+
     fn cut(&self) {
         either!(kind of self, it => StateMachine::cut(&**it));
     }

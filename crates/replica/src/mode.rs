@@ -86,6 +86,12 @@ pub trait Mode: Send + Sync + 'static {
         0
     }
 
+    /// Returns the versions of the commands, if every node executes SQL.
+    #[doc(hidden)]
+    fn rules(&self) -> Option<&dyn sqlrep_core::ExecutionRules> {
+        None
+    }
+
     /// Makes the entry that is finished next, which has no command, an anchor.
     #[doc(hidden)]
     fn cut(&self) {}
@@ -211,6 +217,9 @@ macro_rules! state_machine {
                 }
                 fn databases(&self) -> Option<&dyn ::sqlrep_core::Databases<Self>> {
                     Mode::databases(self)
+                }
+                fn rules(&self) -> Option<&dyn ::sqlrep_core::ExecutionRules> {
+                    Mode::rules(self)
                 }
                 fn is_settled(&self) -> bool {
                     Mode::replica(self).store().committed().anchor

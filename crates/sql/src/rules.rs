@@ -51,6 +51,8 @@ pub enum Rules {
     /// A table that only has the name of a shadow table is an ordinary table, and a function may
     /// have as many arguments as SQLite allows. Earlier releases can't open a schema that relies on
     /// either, so page mode also waits for all members to support this version.
+    ///
+    /// SQLite is 3.55.0. All earlier versions had 3.54.1.
     #[default]
     V11,
 }
@@ -71,6 +73,16 @@ impl Rules {
             Self::V9 => 9,
             Self::V10 => 10,
             Self::V11 => 11,
+        }
+    }
+
+    /// Returns the first rules that have the same SQLite as these. Another version of SQLite can
+    /// change any result, so it needs new rules.
+    #[must_use]
+    pub const fn first_of_sqlite(self) -> Self {
+        match self.number() {
+            ..11 => Self::V1,
+            11.. => Self::V11,
         }
     }
 
@@ -97,6 +109,13 @@ impl Rules {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// If this fails after an update, add rules for the new SQLite to `first_of_sqlite`.
+    #[test]
+    fn the_newest_rules_name_the_bundled_sqlite() {
+        let first = Rules::default().first_of_sqlite();
+        assert_eq!((first, rusqlite::version()), (Rules::V11, "3.55.0"));
+    }
 
     #[test]
     fn numbers_ascend_and_the_default_is_the_newest() {

@@ -11,6 +11,7 @@
 
 use crate::StatementError;
 use crate::compression::decompress;
+use crate::parts::Part;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_env::UnixMillis;
@@ -80,6 +81,15 @@ impl Batch {
         })
     }
 
+    /// Returns the number of the rules in an entry's `body`. Returns `None` for a later part of a
+    /// batch, and for a body that [`decode`](Self::decode) will reject.
+    pub(crate) fn peek_rules(body: &Bytes) -> Option<u8> {
+        match Part::read(body).ok()? {
+            Some(part) => part.beginning()?.first().copied(),
+            None => decompress(body).ok()?.first().copied(),
+        }
+    }
+
     pub(crate) fn is_bulk(&self) -> bool {
         let statements = self.requests.iter().map(|one| one.statements.len());
         statements.sum::<usize>() >= BULK_STATEMENTS
@@ -97,7 +107,8 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parts::UNSPLIT_BYTES_MAX;
+    use crate::compression::compress;
+    use crate::parts::{Split, UNSPLIT_BYTES_MAX};
     use proptest::prelude::*;
     use sqlrep_replica::messages::request_bytes;
     use sqlrep_sql::{Parameter, Replay, ReplayContext, Shape, Statement, Value};
@@ -191,6 +202,17 @@ mod tests {
         };
         let batch = batch(vec![request]);
         assert!(Batch::decode(&batch.encode()).is_ok());
+    }
+
+    #[test]
+    fn the_rules_are_found_in_every_form_of_a_body() {
+        let body = |bytes| batch(vec![Request::execute(" ".repeat(bytes))]).encode();
+        let mut split = Split::new(&body(UNSPLIT_BYTES_MAX), 1).unwrap();
+        let mut part = || split.next().unwrap().0;
+        let bodies = [body(1), compress(body(1000)), part(), part()];
+        assert!(bodies[1].len() < 100);
+        let found = bodies.map(|body| Batch::peek_rules(&body));
+        assert_eq!(found, [Some(5), Some(5), Some(5), None]);
     }
 
     /// Checks that the encoding of a batch and a request is stable.

@@ -7,8 +7,10 @@ use crate::epoch::RulesProvider;
 use crate::metadata::ModeMetadata;
 use crate::parts::{Part, PartOutcome};
 use crate::{StatementEpoch, StatementError};
+use bytes::Bytes;
 use sqlrep_core::{
-    Applied, AppliedState, Committed, EntryId, EpochId, Interrupt, Mismatch, NoInterrupt,
+    Applied, AppliedState, Committed, EntryId, EpochId, ExecutionRules, Interrupt, Mismatch,
+    NoInterrupt,
 };
 use sqlrep_env::Lock;
 use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
@@ -31,6 +33,8 @@ pub struct StatementMachine {
     entry_filter: OnceLock<Arc<dyn Fn(EntryId) -> bool + Send + Sync>>,
     /// Fingerprint of the SQLite build (safety rule 32: SQLite versions).
     engine: u64,
+    /// The first rules that have the SQLite of this node's release.
+    first_exact: Lock<Rules>,
 }
 
 impl StatementMachine {
@@ -65,6 +69,7 @@ impl StatementMachine {
             batch_cache: Arc::default(),
             entry_filter: OnceLock::new(),
             engine,
+            first_exact: Lock::new(Rules::default().first_of_sqlite()),
         }))
     }
 
@@ -100,6 +105,7 @@ impl StatementMachine {
             batch_cache: Arc::default(),
             entry_filter: self.entry_filter.clone(),
             engine: self.engine,
+            first_exact: Lock::new(*self.first_exact.lock()),
         }))
     }
 
@@ -114,6 +120,12 @@ impl StatementMachine {
         rules_provider: impl Fn() -> Option<Rules> + Send + Sync + 'static,
     ) {
         *self.rules_provider() = Arc::new(rules_provider);
+    }
+
+    /// Makes this node behave like the release whose newest rules are `rules`, for tests.
+    #[doc(hidden)]
+    pub fn set_rules_max(&self, rules: Rules) {
+        *self.first_exact.lock() = rules.first_of_sqlite();
     }
 
     /// Sets a filter that is called before each entry. If the filter returns false, the entry is
@@ -235,6 +247,27 @@ impl Mode for StatementMachine {
 
     fn engine(&self) -> u64 {
         self.engine
+    }
+
+    fn rules(&self) -> Option<&dyn ExecutionRules> {
+        // There is nothing earlier than the first SQLite.
+        (*self.first_exact.lock() > Rules::V1).then_some(self)
+    }
+}
+
+impl ExecutionRules for StatementMachine {
+    fn first_exact(&self) -> u8 {
+        self.first_exact.lock().number()
+    }
+
+    fn has_switched(&self) -> bool {
+        let metadata = ModeMetadata::decode(&self.replica.mode_metadata());
+        metadata.is_ok_and(|metadata| metadata.rules.number() >= self.first_exact())
+    }
+
+    fn is_for_earlier_engine(&self, body: &Bytes) -> bool {
+        // The rules of a database never go back, so its later entries needn't be decompressed.
+        !self.has_switched() && Batch::peek_rules(body).is_some_and(|it| it < self.first_exact())
     }
 }
 

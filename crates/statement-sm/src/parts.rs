@@ -75,6 +75,11 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    /// Returns the first bytes of the body, if this is its first part.
+    pub(crate) fn beginning(&self) -> Option<&[u8]> {
+        (self.number == 1).then_some(&self.bytes)
+    }
+
     /// Decodes a part. Returns `None` if `body` is not a part.
     pub(crate) fn read(body: &Bytes) -> Result<Option<Self>, StatementError> {
         if body.first() != Some(&FORMAT) {

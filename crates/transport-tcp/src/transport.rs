@@ -250,6 +250,11 @@ impl Transport for TcpTransport {
         (self.capabilities_of(node)).map_or(0, |peer| peer.leader_priority)
     }
 
+    fn newest_rules(&self, node: NodeId) -> Option<u8> {
+        // The first release announces no rules.
+        Some(self.capabilities_of(node)?.rules.unwrap_or(1))
+    }
+
     fn close(&self) {
         self.shared.close();
     }

@@ -9,9 +9,9 @@ use crate::{allocator, built_in, math};
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The oldest version on which page capture was verified, in the format of
-/// `sqlite3_libversion_number`.
-const VERSION_MIN: i32 = 3_051_003;
+/// The version that the newest execution rules stand for, in the format of
+/// `sqlite3_libversion_number`. Earlier versions also return wrong results.
+const VERSION_MIN: i32 = 3_055_000;
 
 /// Required compile options, as `PRAGMA compile_options` names them.
 const REQUIRED_OPTIONS: [&str; 3] = ["ENABLE_COLUMN_METADATA", "ENABLE_FTS5", "ENABLE_RTREE"];
@@ -34,7 +34,7 @@ const UNSUPPORTED_OPTIONS: [(&str, &str); 3] = [
 /// The identity of the linked SQLite library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Engine {
-    /// The version, such as `3.54.1`.
+    /// The version, such as `3.55.0`.
     pub version: String,
     /// Check-in date and hash of the sources.
     pub source_id: String,
@@ -97,7 +97,7 @@ fn incompatibility(version_number: i32, options: &[String]) -> Option<String> {
         names.any(|option| option.split('=').next() == Some(name))
     };
     if version_number < VERSION_MIN {
-        return Some("version 3.51.3 or later is required; update libsqlite3-sys".to_owned());
+        return Some("version 3.55.0 or later is required; update libsqlite3-sys".to_owned());
     }
     if options.iter().any(|option| option == "THREADSAFE=0") || !has("THREADSAFE") {
         return Some(
@@ -148,7 +148,7 @@ mod tests {
         assert!(
             incompatibility(VERSION_MIN - 1, &good)
                 .unwrap()
-                .contains("3.51.3")
+                .contains("3.55.0")
         );
         for gone in 0..good.len() {
             let mut options = good.clone();

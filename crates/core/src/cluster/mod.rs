@@ -20,6 +20,7 @@
 //! | `check_quorum` | allowing an election when the leader reaches only a minority |
 //! | `failover` | starting an election early when the leader's process has ended |
 //! | `priority` | transferring leadership to a preferred voter |
+//! | `upgrade` | preserving results while an upgrade replaces the engine |
 
 mod address_book;
 mod bootstrap;
@@ -44,6 +45,7 @@ mod stale_names;
 mod stall;
 mod stalled_disk;
 mod transfer;
+mod upgrade;
 
 pub use diagnostics::OUTDATED_DIRECTORY;
 pub(crate) use force_new_cluster::repeat_hidden_recovery;
@@ -126,6 +128,9 @@ impl<M: StateMachine> Membership<M> {
         tasks.spawn(membership.clone().run_quorum_check());
         tasks.spawn(membership.clone().run_early_elections());
         tasks.spawn(membership.clone().run_priorities());
+        if membership.state.upgrade.view.borrow().is_unknown {
+            tasks.spawn(membership.clone().run_upgrade());
+        }
         let watcher = membership.clone();
         tasks.spawn(async move {
             tokio::join!(

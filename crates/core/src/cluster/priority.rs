@@ -87,6 +87,7 @@ impl<M: StateMachine> Membership<M> {
         }
         let preferred = raft.responsive_voters().into_iter().filter(|node| {
             *node != raft.node()
+                && !self.state.upgrade.shuts_out(*node)
                 && (self.priority_of(*node), Some(*node) == favored) > (own, false)
                 && raft.follower(*node).matched >= committed
         });

@@ -84,6 +84,8 @@ impl<M: StateMachine> Membership<M> {
 
     /// Returns whether no leader should transfer its leadership to this node at present.
     pub(crate) fn declines_leadership(&self) -> bool {
-        self.is_stopping.get().is_some() || self.state.syncs.was_slow()
+        self.is_stopping.get().is_some()
+            || self.state.syncs.was_slow()
+            || self.state.trust.borrow().lacks_results()
     }
 }

@@ -152,6 +152,9 @@ impl<M: StateMachine> Membership<M> {
     fn successor(&self, to: Option<NodeId>) -> Result<NodeId, ChangeError> {
         let refused = |what: String| Err(ChangeError::refused(what));
         match to {
+            Some(to) if self.state.upgrade.shuts_out(to) => refused(format!(
+                "node {to} can't be the leader until it is upgraded, because most voters are"
+            )),
             Some(to) if self.raft.members().votes(to) => Ok(to),
             Some(to) => refused(format!(
                 "node {to} is not a voter, and only a voter can be the leader"

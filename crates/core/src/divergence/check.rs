@@ -210,7 +210,7 @@ impl<M: StateMachine> Integrity<M> {
 
     pub(super) fn own_report(&self, index: LogIndex) -> ChecksumReport {
         let machine = &self.state.machine;
-        let trusted = self.state.serves();
+        let trusted = self.state.can_lead();
         ChecksumReport {
             checksum: machine.checksum_at(index).filter(|_| trusted),
             trusted,

@@ -32,8 +32,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum time for which a repair waits for the writer. An older state cures most faults too.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for an accepted repair to start.
-const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum pause between the repairs of a node that awaits the results of an earlier engine.
+const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(200);
 
 /// Time without a repair after which a node with an unreadable state exits, so that a restart can
 /// replay its log.
@@ -56,13 +56,14 @@ impl<M: StateMachine> Integrity<M> {
         loop {
             // This cannot fail, because `state` owns the sender.
             drop(trust.wait_for(|trust| trust.needs_replacement()).await);
+            if trust.borrow().lacks_results() {
+                self.follow_by_repair().await;
+                continue;
+            }
             let stays_in_service = self.state.serves();
             tokio::time::sleep(backoff.advance()).await;
-            match self.request_repair().await {
-                Ok(()) => {
-                    failing_since = None;
-                    self.wait_for_repair().await;
-                }
+            match self.repair().await {
+                Ok(()) => failing_since = None,
                 Err(why) => {
                     tracing::debug!(node = %self.state.node, %why, "repair request failed");
                     let since = *failing_since.get_or_insert_with(Instant::now);
@@ -75,11 +76,32 @@ impl<M: StateMachine> Integrity<M> {
             backoff = BACKOFF;
             failing_since = None;
             if stays_in_service {
-                // A node that is quarantined meanwhile needs its repair at once.
-                let quarantined = trust.wait_for(|trust| !trust.serves());
-                drop(tokio::time::timeout(ENGINE_INTERVAL, quarantined).await);
+                // A node that stops applying entries meanwhile needs its repair at once.
+                let stopped = trust.wait_for(|trust| !trust.applies());
+                drop(tokio::time::timeout(ENGINE_INTERVAL, stopped).await);
             }
         }
+    }
+
+    /// Fetches the leader's state once more. The pause leaves both nodes half of their time.
+    async fn follow_by_repair(&self) {
+        let began = Instant::now();
+        let took = match self.repair().await {
+            Ok(()) => began.elapsed(),
+            Err(why) => {
+                tracing::debug!(node = %self.state.node, %why, "repair request failed");
+                Duration::ZERO
+            }
+        };
+        tokio::time::sleep(took.max(FOLLOW_PAUSE_MIN)).await;
+    }
+
+    /// Requests a repair, and waits until it has ended.
+    async fn repair(&self) -> Result<(), String> {
+        let repairs = self.raft.shared.replacer.replaced();
+        self.request_repair().await?;
+        self.raft.shared.wait_for_repair(repairs).await;
+        Ok(())
     }
 
     /// Stops the process if this node has not been repaired in time and its state is only
@@ -102,6 +124,7 @@ impl<M: StateMachine> Integrity<M> {
             return Err("a repair is no longer needed".to_owned());
         }
         let leader = self.raft.remote_leader();
+        let leader = leader.filter(|leader| !self.state.upgrade.shuts_out(*leader));
         let leader = leader.ok_or("no other node is the leader")?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         match self
@@ -112,18 +135,6 @@ impl<M: StateMachine> Integrity<M> {
             Ok(PeerResponse::Repair(response)) => response,
             Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),
-        }
-    }
-
-    /// Waits until the repair is complete, or until no transfer has been active for
-    /// `REPAIR_START_TIMEOUT`.
-    async fn wait_for_repair(&self) {
-        let mut since = Instant::now();
-        while self.needs_repair() && since.elapsed() < REPAIR_START_TIMEOUT {
-            if self.raft.shared.snapshots.repairs.is_busy() {
-                since = Instant::now();
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
@@ -139,6 +150,9 @@ impl<M: StateMachine> Integrity<M> {
         let cleared = tokio::time::timeout(CHECK_TIMEOUT, cleared).await;
         if !cleared.is_ok_and(|now| now.is_ok_and(|trust| trust.serves())) {
             return Err(format!("node {node} does not trust its own state"));
+        }
+        if !self.state.can_lead() {
+            return Err(format!("node {node} lacks the results of the last writes"));
         }
         if self.raft.leader_term().is_none() {
             return Err(format!("node {node} is not the leader"));

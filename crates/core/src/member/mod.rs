@@ -13,7 +13,7 @@
 //! | `status`, `leadership` | status for operators and applications |
 //! | `rivals` | questions about the nodes of other clusters |
 //! | `checkpoints` | scheduling checkpoints and log purges |
-//! | `stop` | graceful and immediate shutdown |
+//! | `settle`, `stop` | graceful and immediate shutdown |
 
 mod api;
 mod checkpoints;
@@ -21,6 +21,7 @@ mod databases;
 mod leadership;
 mod rivals;
 mod serve;
+mod settle;
 mod status;
 mod stop;
 

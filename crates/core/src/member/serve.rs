@@ -301,6 +301,11 @@ async fn handle_request<M: StateMachine>(
             PeerResponse::Compared(inner.integrity.handle_compare(from, index, checksum).await)
         }
         PeerRequest::Repair => PeerResponse::Repair(inner.integrity.send_repair(from).await),
+        PeerRequest::Applied => {
+            let is_usable = inner.state.trust.borrow().may_respond();
+            PeerResponse::Applied(inner.state.applied.borrow().filter(|_| is_usable))
+        }
+        PeerRequest::Settle => PeerResponse::Applied(inner.settle_for(from).await),
         // `Space(false)` would count as a full disk.
         PeerRequest::Space if inner.membership.declines_leadership() => PeerResponse::Overloaded,
         PeerRequest::Space => PeerResponse::Space(inner.membership.has_space()),

@@ -107,6 +107,12 @@ pub struct Status {
     pub out_of_service: Option<String>,
     /// The reason why this node is suspected of divergence, until the check has finished.
     pub in_doubt: Option<String>,
+    /// What an upgrade to another SQLite is waiting for, if anything.
+    #[doc(hidden)]
+    pub upgrade_obstacle: Option<String>,
+    /// Whether this node has yet to obtain the results of the previous release's last writes.
+    #[doc(hidden)]
+    pub lacks_results: bool,
     /// Whether the log's disk is full. A node with a full disk accepts no entries, and remains the
     /// leader unless a majority has space.
     pub is_full: bool,
@@ -141,6 +147,7 @@ impl<M: StateMachine> Member<M> {
         let committed = raft.committed();
         let applied = *state.applied.borrow();
         let trust = state.trust.borrow().clone();
+        let upgrade_obstacle = state.upgrade.view.borrow().obstacle.clone();
         let key_bytes = state.keys.borrow().client_bytes();
         let writers = self.inner.writes.writers.all();
         Status {
@@ -167,10 +174,12 @@ impl<M: StateMachine> Member<M> {
                 .map(|it| *it.database.in_flight.count().borrow())
                 .sum(),
             contact: state.contact.age(),
-            caught_up: self.inner.reads.is_caught_up(),
+            caught_up: self.inner.reads.is_caught_up() && state.allows_next_upgrade(view.leader),
             removed: self.inner.membership.is_removed(),
             out_of_service: trust.fault().map(|fault| fault.why.clone()),
             in_doubt: trust.suspicion().map(|suspicion| suspicion.why.clone()),
+            upgrade_obstacle,
+            lacks_results: trust.lacks_results(),
             is_full: state.log.is_full(),
             is_stalled: state.syncs.is_stalled(),
             unsynced_bytes: state.syncs.unsynced_bytes(),

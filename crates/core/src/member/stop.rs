@@ -1,11 +1,13 @@
 //! Graceful shutdown of a member (safety rule 20: leadership transfer).
 //!
 //! ```text
-//!   transfer leadership ─► reject new writes ─► wait for pending writes ─► let the read lease
-//!     expire ─► close the queue ─► stop Raft ─► close the writer ─► close the transport
+//!   transfer leadership ─► reject new writes ─► wait for pending writes ─► apply a last cut
+//!     ─► let the read lease expire ─► close the queue ─► stop Raft ─► close the writer
+//!     ─► close the transport
 //! ```
 
 use crate::member::{Inner, Member};
+use crate::state::{REPLAY_INTERRUPTED, Trust, TrustEvent};
 use crate::{StateMachine, WriteError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +30,7 @@ impl<M: StateMachine> Member<M> {
         self.announce_stop();
         inner.reads.holder.stop_renewing();
         Box::pin(inner.drain_writes()).await;
+        Box::pin(inner.settle_before_stop()).await;
         inner.reads.holder.wait_until_expired().await;
         inner.writes.writers.close();
         inner.raft.stop().await;
@@ -72,6 +75,11 @@ impl<M: StateMachine> Inner<M> {
     /// Aborts the background tasks and a running write, and fails the writes already proposed.
     fn abandon_work(&self) {
         self.tasks.abort_all();
+        if *self.state.trust.borrow() == Trust::Replaying {
+            // The last checkpoint must not store results that haven't been verified.
+            let why = REPLAY_INTERRUPTED.to_owned();
+            self.state.update_trust(TrustEvent::Unreadable(why));
+        }
         self.state.writing.shut();
         let cause = "the node stopped before the request was committed".to_owned();
         self.state.writing.fail_all(&WriteError::Unknown { cause });

@@ -43,6 +43,8 @@ struct NetworkState {
     /// The one-way delay of a frame.
     latency: Duration,
     wires: Vec<Weak<Wire>>,
+    /// What the nodes would announce in a handshake.
+    rules: BTreeMap<NodeId, u8>,
 }
 
 /// The endpoint at which a member accepts links.
@@ -196,6 +198,12 @@ impl MemoryNetwork {
         }
     }
 
+    /// Sets the newest rules that `node` announces, so that it can stand for another release.
+    #[doc(hidden)]
+    pub fn announce_rules(&self, node: NodeId, rules: u8) {
+        self.network().rules.insert(node, rules);
+    }
+
     fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.network().cut.contains(&(from, to))
     }
@@ -313,6 +321,10 @@ impl Transport for ChannelTransport {
             _ = closed.wait_for(|closed| *closed) => None,
             arrival = arrivals.recv() => arrival,
         }
+    }
+
+    fn newest_rules(&self, node: NodeId) -> Option<u8> {
+        self.network.network().rules.get(&node).copied()
     }
 
     fn close(&self) {

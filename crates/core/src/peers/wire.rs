@@ -94,6 +94,10 @@ pub(crate) enum PeerRequest {
         key: Key,
         wait_ms: u64,
     },
+    /// Asks for the receiver's applied position. Release 0.1.7 doesn't know this request.
+    Applied,
+    /// Asks the leader for a cut, because the caller is stopping. Release 0.1.7 doesn't know it.
+    Settle,
 }
 
 /// A response to a [`PeerRequest`].
@@ -131,6 +135,8 @@ pub(crate) enum PeerResponse {
     Lease(Option<EntryId>),
     /// The database's new binding, and the entry that changed the catalog.
     CatalogChanged(Result<(Binding, EntryId), CatalogError>),
+    /// The response to `Applied` and `Settle`, which is `None` without a usable state.
+    Applied(Option<EntryId>),
 }
 
 /// A member's report about its state in a checksum comparison.
@@ -169,7 +175,7 @@ impl PeerRequest {
             | Self::Change { .. } => 0,
             Self::Compare { .. } | Self::Repair | Self::Withdraw { .. } => 0,
             Self::Space | Self::Announce { .. } | Self::Voucher(_) | Self::Lease => 0,
-            Self::ChangeCatalog { .. } => 0,
+            Self::ChangeCatalog { .. } | Self::Applied | Self::Settle => 0,
             Self::WriteBatch { writes, .. } | Self::DatabaseWriteBatch { writes, .. } => {
                 let bytes = |(request, _): &(Bytes, Key)| BATCH_ITEM_BYTES + request.len();
                 writes.iter().map(bytes).sum()
@@ -202,6 +208,7 @@ impl PeerRequest {
             }
             Self::Compare { .. } | Self::Withdraw { .. } | Self::Space => false,
             Self::Announce { .. } | Self::Voucher(_) | Self::Lease => false,
+            Self::Applied | Self::Settle => false,
         }
     }
 
@@ -279,6 +286,10 @@ mod tests {
         let opaque = PeerRequest::Opaque(request.clone());
         assert_eq!(encode_request(PeerRequest::Echo), b"\x01\x09\x00");
         assert_eq!(encode_request(PeerRequest::Lease), b"\x01\x09\x0e");
+        assert_eq!(encode_request(PeerRequest::Applied), b"\x01\x09\x12");
+        assert_eq!(encode_request(PeerRequest::Settle), b"\x01\x09\x13");
+        let applied = encode_response(PeerResponse::Applied(None));
+        assert_eq!(applied, b"\x01\x09\x10\x00");
         let refusal = encode_response(PeerResponse::Lease(None));
         assert_eq!(refusal, b"\x01\x09\x0e\x00");
         let write = |key| {

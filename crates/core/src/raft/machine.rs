@@ -18,7 +18,7 @@ use super::wire::{entry_out, stored};
 use super::{LogId, Membership, SnapshotMeta, TypeConfig, log_id};
 use crate::codec::CodecError;
 use crate::raft::RaftShared;
-use crate::state::{Halt, Metadata, Unapplied, split_off_term};
+use crate::state::{Halt, Metadata, TrustEvent, Unapplied, split_off_term};
 use crate::{
     AppliedState, Entry, LogIndex, MachineError, Retry, SnapshotSink, SnapshotSource, StateMachine,
     WriteError,
@@ -83,6 +83,11 @@ impl<M: StateMachine> MachineAdapter<M> {
                 }
                 Halt::Running => {
                     state.with_lookahead(state.lookahead.wait_for(next)).await;
+                    entries = rest;
+                    continue;
+                }
+                Halt::EarlierEngine => {
+                    state.update_trust(TrustEvent::EarlierEngine);
                     entries = rest;
                     continue;
                 }

@@ -185,6 +185,7 @@ impl<M: StateMachine> Raft<M> {
     pub(crate) fn successor(&self, wanted: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let others = self.responsive_voters().into_iter();
         let others = others.filter(|voter| *voter != self.node() && wanted(*voter));
+        let others = others.filter(|voter| !self.state().upgrade.shuts_out(*voter));
         let committed = self.committed();
         others.max_by_key(|voter| {
             let matched = self.follower(*voter).matched;

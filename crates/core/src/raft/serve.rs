@@ -2,6 +2,9 @@
 //!
 //! A [sidelined](Raft::is_sidelined) node closes a link at its next request. The leader keeps
 //! opening new links, whose tasks and entries would otherwise pile up until the disk returns.
+//!
+//! It does the same with a member that an upgrade has shut out (see `cluster::upgrade`), except for
+//! the election that completes a leadership transfer.
 
 use super::snapshot;
 use super::wire::{
@@ -32,6 +35,8 @@ enum ServeError {
     Full,
     #[error("the log's disk is stalled; the leader will retry")]
     Stalled,
+    #[error("the caller runs the previous release, and most voters are upgraded")]
+    ShutOut,
 }
 
 fn stopped(error: impl std::fmt::Display) -> ServeError {
@@ -44,8 +49,8 @@ impl<M: StateMachine> Raft<M> {
         let (raft, shared) = (&self.openraft, &self.shared);
         let served = match lane {
             Lane::Append | Lane::Snapshot if self.is_sidelined() => Err(ServeError::Stalled),
-            Lane::Append => serve_appends(link, self).await,
-            Lane::Control => serve_control(link, self).await,
+            Lane::Append => serve_appends(from, link, self).await,
+            Lane::Control => serve_control(from, link, self).await,
             Lane::Snapshot => {
                 snapshot::receive(link, raft, shared).await;
                 Ok(())
@@ -60,7 +65,11 @@ impl<M: StateMachine> Raft<M> {
 
 /// Handles pipelined append requests: openraft processes the next request while the log syncs the
 /// previous one.
-async fn serve_appends<M: StateMachine>(link: Link, raft: &Raft<M>) -> Result<(), ServeError> {
+async fn serve_appends<M: StateMachine>(
+    from: NodeId,
+    link: Link,
+    raft: &Raft<M>,
+) -> Result<(), ServeError> {
     let shared = &raft.shared;
     let Link {
         mut sender,
@@ -69,7 +78,7 @@ async fn serve_appends<M: StateMachine>(link: Link, raft: &Raft<M>) -> Result<()
     // One past the highest commit index reported on this link, or 0 if there is none yet.
     let commit_end = Arc::new(AtomicU64::new(0));
     let reported = commit_end.clone();
-    let requests = request_stream(receiver, raft.clone()).inspect(move |request| {
+    let requests = request_stream(from, receiver, raft.clone()).inspect(move |request| {
         let end = current_commit(request).map_or(0, |index| index.next().0);
         reported.fetch_max(end, Ordering::Relaxed);
     });
@@ -93,11 +102,12 @@ async fn serve_appends<M: StateMachine>(link: Link, raft: &Raft<M>) -> Result<()
 /// request, once the node is sidelined, or at the first request for which the log has no space,
 /// because openraft treats a failed append as fatal.
 fn request_stream<M: StateMachine>(
+    from: NodeId,
     receiver: Box<dyn FrameReceiver>,
     raft: Raft<M>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send {
-    stream::unfold((receiver, raft), |(mut receiver, raft)| async move {
-        match receive_request(&mut *receiver, &raft).await {
+    stream::unfold((receiver, raft), move |(mut receiver, raft)| async move {
+        match receive_request(from, &mut *receiver, &raft).await {
             Ok(request) => request.map(|request| {
                 disable_elections_if_foreign(&request, &raft.openraft, &raft.shared);
                 withhold_votes(&request, &raft.shared);
@@ -143,6 +153,7 @@ fn disable_elections_if_foreign<M: StateMachine>(
 }
 
 async fn receive_request<M: StateMachine>(
+    from: NodeId,
     receiver: &mut dyn FrameReceiver,
     raft: &Raft<M>,
 ) -> Result<Option<AppendEntriesRequest<TypeConfig>>, ServeError> {
@@ -151,6 +162,9 @@ async fn receive_request<M: StateMachine>(
     };
     if raft.is_sidelined() {
         return Err(ServeError::Stalled);
+    }
+    if raft.state().upgrade.shuts_out(from) {
+        return Err(ServeError::ShutOut);
     }
     let request = codec::decode::<AppendRequest>(&frame)?.into_raft()?;
     check_space(&request, &*raft.shared.state.log)?;
@@ -183,7 +197,11 @@ fn check_space(
 }
 
 /// Handles control requests one at a time.
-async fn serve_control<M: StateMachine>(mut link: Link, raft: &Raft<M>) -> Result<(), ServeError> {
+async fn serve_control<M: StateMachine>(
+    from: NodeId,
+    mut link: Link,
+    raft: &Raft<M>,
+) -> Result<(), ServeError> {
     let shared = &*raft.shared;
     // The peer sends a request only after the handshake, or after the previous response.
     let mut not_before = Instant::now();
@@ -195,6 +213,10 @@ async fn serve_control<M: StateMachine>(mut link: Link, raft: &Raft<M>) -> Resul
                 shared.vote_guard.promise(append.vote.term);
             }
             return Err(ServeError::Stalled);
+        }
+        let is_transfer = matches!(&request, ControlRequest::Vote(ballot) if ballot.transfer);
+        if shared.state.upgrade.shuts_out(from) && !is_transfer {
+            return Err(ServeError::ShutOut);
         }
         let response = handle_request(request, not_before, &raft.openraft, shared).await?;
         not_before = Instant::now();

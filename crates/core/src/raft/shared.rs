@@ -16,7 +16,14 @@ use sqlrep_env::Lock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Timeout for an accepted repair to start.
+const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(10);
+
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The shared state of one member's Raft tasks.
 pub(crate) struct RaftShared<M: StateMachine> {
@@ -88,6 +95,21 @@ impl<S> Default for Snapshots<S> {
 }
 
 impl<M: StateMachine> RaftShared<M> {
+    /// Waits until more than `repairs` repairs are complete, until none is needed, or until no
+    /// transfer has been active for `REPAIR_START_TIMEOUT`.
+    pub(crate) async fn wait_for_repair(&self, repairs: u64) {
+        let mut since = Instant::now();
+        while self.state.trust.borrow().needs_replacement()
+            && self.replacer.replaced() == repairs
+            && since.elapsed() < REPAIR_START_TIMEOUT
+        {
+            if self.snapshots.repairs.is_busy() {
+                since = Instant::now();
+            }
+            tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+        }
+    }
+
     pub(crate) fn new(
         state: Arc<LocalState<M>>,
         worker: ApplyWorker<M>,

@@ -71,6 +71,8 @@ pub(crate) enum Halt {
     Running,
     /// The entry replaces the state, which requires a call to `make_replaceable` first.
     Replaces,
+    /// The entry is a command for an earlier engine (see `cluster::upgrade`).
+    EarlierEngine,
 }
 
 impl From<MachineError> for Halt {
@@ -372,6 +374,9 @@ impl<M: StateMachine> Applier<M> {
                             prepared.keys = self.record_early(entry.id, &items, &early);
                             settled = CommandOutcome::Part;
                         } else if let Some(machine) = self.machine_of(database)? {
+                            if !self.state.may_execute(&machine, &body) {
+                                return Err(Halt::EarlierEngine);
+                            }
                             if database != DatabaseId::DEFAULT {
                                 self.unsettled.keep(database, &machine);
                                 prepared.named = Some((database, machine.clone()));

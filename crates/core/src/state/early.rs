@@ -7,7 +7,8 @@ use crate::state::named::end_at;
 use crate::state::{Done, LocalState, Trust};
 use crate::worker::await_callback;
 use crate::{
-    Applied, AppliedState, Committed, DatabaseId, LogIndex, MachineError, StateMachine, codec,
+    Applied, AppliedState, Committed, DatabaseId, LogIndex, MachineError, Retry, StateMachine,
+    codec,
 };
 use sqlrep_env::Pool;
 use std::convert::Infallible;
@@ -120,6 +121,10 @@ impl<M: StateMachine> LocalState<M> {
         job: &Job,
     ) -> Result<(Early<M>, CommandOutcome<M::Reply>), MachineError> {
         let (id, body) = (job.id, &job.body);
+        if !self.may_execute(machine, body) {
+            let what = std::io::Error::other("an earlier engine's command can't run early");
+            return Err(MachineError::new(what, Retry::Safe));
+        }
         if job.follows_cut {
             machine.cut();
         }

@@ -3,7 +3,7 @@
 use crate::codec::CodecError;
 use crate::state::{
     Catalog, Contact, CutNeed, Done, Fault, Frontier, KeyLimits, Keys, LeaseClock, Loads, LogSize,
-    Lookahead, Metadata, Origin, Retention, Syncs, Ticker, Trust, TrustEvent, Writing,
+    Lookahead, Metadata, Origin, Retention, Syncs, Ticker, Trust, TrustEvent, Upgrade, Writing,
 };
 use crate::{
     AppliedState, Binding, DatabaseId, DirectoryId, EntryId, LogIndex, LogStore, MachineError,
@@ -87,6 +87,7 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub loads: watch::Sender<Loads>,
     /// Whether the state is trusted.
     pub trust: watch::Sender<Trust>,
+    pub upgrade: Upgrade,
     /// One past the last entry that Raft has delivered, whether or not it was applied.
     pub delivered: AtomicU64,
     /// Whether this leader's entries are stuck because of other voters' full disks.
@@ -136,6 +137,7 @@ impl<M: StateMachine> LocalState<M> {
             frontier: Arc::default(),
             lease_clock: LeaseClock::new(env.clock.clone(), &settings),
             syncs: Arc::new(Syncs::new(&settings)),
+            upgrade: Upgrade::new(&*machine),
             machine,
             log,
             env,
@@ -215,19 +217,31 @@ impl<M: StateMachine> LocalState<M> {
         self.update_trust(TrustEvent::Suspect(why));
     }
 
-    /// Marks the state as suspect if the last entry of `machine` recorded another checksum.
+    /// Marks the state as suspect if the last entry of `machine` recorded another checksum. If the
+    /// entries are those of an earlier engine, no node has a better state, and this one stops.
     pub(super) fn check_mismatch(&self, machine: &M) {
-        if let Some(Mismatch {
+        let Some(Mismatch {
             index,
             ours,
             recorded,
         }) = machine.mismatch()
-        {
-            self.suspect(format!(
-                "this node's checksum at entry {index} is {ours:016x}, but the log records \
-                 {recorded:016x}"
-            ));
+        else {
+            return;
+        };
+        let why = format!(
+            "this node's checksum at entry {index} is {ours:016x}, but the log records \
+             {recorded:016x}"
+        );
+        if *self.trust.borrow() != Trust::Replaying {
+            return self.suspect(why);
         }
+        let why = format!(
+            "this release's SQLite gives the last writes other results than they had ({why}), so \
+             they were not stored; start all nodes with the previous release, wait until they are \
+             ready, stop them without writing, and upgrade again"
+        );
+        self.update_trust(TrustEvent::Unreadable(why.clone()));
+        self.end(why);
     }
 
     /// Handles an internal error that occurred while applying `entry`. All results from that entry

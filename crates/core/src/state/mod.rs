@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | `local` | the state shared by the node's tasks |
 //! | `trust` | whether the state is trusted |
+//! | `upgrade` | what an upgrade of the engine demands of this node |
 //! | `applier`, `replay` | the apply worker, and its progress logging after a restart |
 //! | `replace` | replacing the state in a repair, without involving Raft |
 //! | `loads` | replacing the state through the log |
@@ -47,6 +48,7 @@ mod retention;
 mod syncs;
 mod ticker;
 mod trust;
+mod upgrade;
 mod users;
 mod writing;
 
@@ -72,6 +74,7 @@ pub(crate) use replace::Replacer;
 pub(crate) use retention::{Hold, Retention};
 pub(crate) use syncs::{SYNC_CHECK_INTERVAL, Syncs};
 pub(crate) use ticker::Ticker;
-pub(crate) use trust::{Fault, Trust, TrustEvent};
+pub(crate) use trust::{Fault, REPLAY_INTERRUPTED, Trust, TrustEvent};
+pub(crate) use upgrade::{Upgrade, UpgradeView};
 pub use users::UserRecords;
 pub(crate) use writing::{WriteState, Writing};

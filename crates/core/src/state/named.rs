@@ -5,9 +5,6 @@
 //!
 //! Invariant: the apply worker keeps the machine of every unsettled database. Which other machines
 //! are open therefore has no effect on any entry.
-//!
-//! A cluster without a named database has neither cuts nor any other format that those databases
-//! need.
 
 use crate::state::keys::Plan;
 use crate::state::{Applier, Catalog, Item, Key, Keys, LoadEnd};

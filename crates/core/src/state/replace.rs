@@ -18,7 +18,7 @@
 //!
 //! The module `divergence` decides whether a state is wrong and requests the repair.
 
-use crate::state::{ApplyWorker, Halt, LocalState, TrustEvent, Unapplied, split_off_term};
+use crate::state::{ApplyWorker, Halt, LocalState, Trust, TrustEvent, Unapplied, split_off_term};
 use crate::worker::{WorkerStopped, await_callback};
 use crate::{AppliedState, Entry, LogIndex, MachineError, Retry, StateMachine, StorageError};
 use std::collections::VecDeque;
@@ -85,6 +85,7 @@ impl<M: StateMachine> Replacer<M> {
     /// Errors are local to this node and leave it out of service.
     pub(crate) async fn replace(&self, sink: M::Sink) -> Result<(), MachineError> {
         let state = &self.state;
+        let is_upgrading = state.trust.borrow().lacks_results();
         state.update_trust(TrustEvent::Installing);
         state.writing.block().await;
         let _pause = state.lookahead.pause().await;
@@ -107,6 +108,10 @@ impl<M: StateMachine> Replacer<M> {
         }
         self.replaced.fetch_add(1, Ordering::Relaxed);
         state.update_trust(TrustEvent::Replaced);
+        if is_upgrading {
+            tracing::debug!(node = %state.node, "received the results of the previous release");
+            return Ok(());
+        }
         let in_service = state.serves();
         tracing::warn!(
             node = %state.node,
@@ -116,21 +121,40 @@ impl<M: StateMachine> Replacer<M> {
         Ok(())
     }
 
+    /// Executes the commands of an earlier engine, whose results this node has been awaiting.
+    ///
+    /// # Errors
+    ///
+    /// Errors are local to this node and leave it out of service.
+    pub(crate) async fn replay(&self) -> Result<(), MachineError> {
+        let _pause = self.state.lookahead.pause().await;
+        self.state.update_trust(TrustEvent::Replay);
+        if *self.state.trust.borrow() == Trust::Replaying {
+            self.catch_up().await.map_err(|error| self.failed(error))?;
+        }
+        // A repair that has begun meanwhile reports its own end.
+        if *self.state.trust.borrow() == Trust::Replaying {
+            self.state.update_trust(TrustEvent::Replaced);
+        }
+        Ok(())
+    }
+
     fn failed(&self, error: MachineError) -> MachineError {
         self.state.quarantine(&error);
         error
     }
 
-    /// Applies the entries that Raft has delivered beyond the installed state.
+    /// Applies the entries that Raft has delivered beyond the installed state, up to a command for
+    /// an earlier engine.
     async fn catch_up(&self) -> Result<(), MachineError> {
         loop {
             let next = self.state.next_index();
             let delivered = self.state.delivered.load(Ordering::SeqCst);
-            if next >= delivered {
+            if next >= delivered || !self.state.trust.borrow().applies() {
                 return Ok(());
             }
             let mut entries = self.read(next, delivered).await?;
-            while !entries.is_empty() {
+            while !entries.is_empty() && self.state.trust.borrow().applies() {
                 self.apply(split_off_term(&mut entries)).await?;
             }
         }
@@ -150,6 +174,10 @@ impl<M: StateMachine> Replacer<M> {
             };
             match halt {
                 Halt::Failed(error) => return Err(error),
+                Halt::EarlierEngine => {
+                    self.state.update_trust(TrustEvent::EarlierEngine);
+                    return Ok(());
+                }
                 Halt::Replaces => self.state.make_replaceable(&self.worker, &rest).await,
                 Halt::Running => unreachable!("the lookahead is paused"),
                 Halt::Gap => unreachable!("entries read from the log are consecutive"),

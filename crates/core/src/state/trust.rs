@@ -13,9 +13,16 @@
 //!                                               └── replaced and caught up ──► Trusted
 //! ```
 //!
+//! During an upgrade (`cluster::upgrade`), a command for an earlier engine leads from any state that
+//! applies entries to `AwaitingResults`. A repair leads on to `Replacing`, and `Replaying` is the
+//! last resort.
+//!
 //! `divergence::decision` decides which node has diverged, and `replace` installs the repair.
 
 use crate::EntryId;
+
+/// The fault of a state that [`Trust::Replaying`] has left unverified.
+pub(crate) const REPLAY_INTERRUPTED: &str = "the replay of the last writes was interrupted";
 
 /// The reason why a state is suspect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +55,12 @@ pub(crate) enum Trust {
     /// The state differs because the leader uses a different engine (safety rule 32: SQLite
     /// versions). The node stays in service until it has received the leader's pages.
     Foreign { withheld: Option<EntryId> },
+    /// The state is correct, but the next command is for an earlier engine. The node serves that
+    /// state like a lagging follower, and acknowledges entries without applying them.
+    AwaitingResults,
+    /// The node executes the commands of an earlier engine. It neither shows nor stores the results
+    /// until it has passed all checksums in the log.
+    Replaying,
     /// The node is out of service, and acknowledges entries without applying them.
     Quarantined(Fault),
     /// The state is being replaced.
@@ -73,6 +86,10 @@ pub(crate) enum TrustEvent {
     Equal(EntryId),
     /// The state differs from the leader's, and the leader uses a different engine.
     OtherEngine,
+    /// The next command is for an earlier engine.
+    EarlierEngine,
+    /// No other node has the results of such commands.
+    Replay,
     /// The state can't be read or written.
     Unreadable(String),
     /// The state has diverged or is corrupt.
@@ -85,7 +102,7 @@ pub(crate) enum TrustEvent {
     Installed,
     /// The replacement was outdated, so the old state remains.
     Overtaken,
-    /// The replacement has caught up with the log.
+    /// The replacement, or the replay, has caught up with the log.
     Replaced,
     /// Raft has installed a snapshot, which clears everything known about the old state.
     Snapshot,
@@ -116,6 +133,10 @@ impl Trust {
             (On::OtherEngine, Self::Suspected(Suspicion { withheld, .. })) => {
                 Self::Foreign { withheld }
             }
+            (On::EarlierEngine, Self::Replaying) => Self::Replaying,
+            (On::EarlierEngine, state) if state.applies() => Self::AwaitingResults,
+            (On::Replay, Self::AwaitingResults) => Self::Replaying,
+            (On::Replaced, Self::Replaying) => Self::Trusted,
             (On::Unreadable(why), state) => Self::Quarantined(state.unreadable(why)),
             (On::Diverged(why), _) => Self::Quarantined(Fault {
                 why,
@@ -153,6 +174,7 @@ impl Trust {
                 known.withheld = known.withheld.max(entry);
             }
             Self::Trusted | Self::Quarantined(_) | Self::Replacing { .. } => {}
+            Self::AwaitingResults | Self::Replaying => {}
         }
         self
     }
@@ -184,6 +206,8 @@ impl Trust {
                 let why = "the state was produced by another build of SQLite".to_owned();
                 (None, Some(Suspicion { why, withheld }))
             }
+            Self::AwaitingResults => (None, None),
+            Self::Replaying => (Some(self.unreadable(REPLAY_INTERRUPTED.to_owned())), None),
             Self::Trusted | Self::Replacing { .. } => return self,
         };
         Self::Replacing {
@@ -224,6 +248,7 @@ impl Trust {
             Self::Quarantined(fault) => Some(fault),
             Self::Replacing { fault, .. } => fault.as_ref(),
             Self::Trusted | Self::Suspected(_) | Self::Foreign { .. } => None,
+            Self::AwaitingResults | Self::Replaying => None,
         }
     }
 
@@ -231,8 +256,8 @@ impl Trust {
     /// rule 16: repair below Raft).
     pub(crate) fn applies(&self) -> bool {
         match self {
-            Self::Trusted | Self::Suspected(_) | Self::Foreign { .. } => true,
-            Self::Quarantined(_) => false,
+            Self::Trusted | Self::Suspected(_) | Self::Foreign { .. } | Self::Replaying => true,
+            Self::Quarantined(_) | Self::AwaitingResults => false,
             Self::Replacing { applies, .. } => *applies,
         }
     }
@@ -251,18 +276,23 @@ impl Trust {
             Self::Suspected(suspicion) => suspicion.withheld,
             Self::Foreign { withheld } => *withheld,
             Self::Replacing { suspicion, .. } => suspicion.as_ref().and_then(|one| one.withheld),
-            Self::Trusted | Self::Quarantined(_) => None,
+            Self::Trusted | Self::Quarantined(_) | Self::AwaitingResults | Self::Replaying => None,
         }
     }
 
     /// Returns whether results may be sent to clients now.
     pub(crate) fn may_respond(&self) -> bool {
-        self.serves() && self.withheld().is_none()
+        self.serves() && self.withheld().is_none() && *self != Self::Replaying
+    }
+
+    /// Returns whether this node has no verified results of an earlier engine's commands yet.
+    pub(crate) fn lacks_results(&self) -> bool {
+        matches!(self, Self::AwaitingResults | Self::Replaying)
     }
 
     /// Returns whether the state must be replaced with the leader's.
     pub(crate) fn needs_replacement(&self) -> bool {
-        !matches!(self, Self::Trusted | Self::Suspected(_))
+        !matches!(self, Self::Trusted | Self::Suspected(_) | Self::Replaying)
     }
 
     /// Returns the fault if the state has diverged and that has not been recorded in the data
@@ -382,6 +412,24 @@ mod tests {
             (replacing(None, false), Overtaken, foreign(None)),
             (diverged(true), Installed, replacing(wrong(), true)),
             (diverged(false), Replaced, diverged(false)),
+            (trusted(), EarlierEngine, Trust::AwaitingResults),
+            (diverged(true), EarlierEngine, diverged(true)),
+            (
+                replacing(wrong(), true),
+                EarlierEngine,
+                Trust::AwaitingResults,
+            ),
+            (
+                replacing(None, false),
+                EarlierEngine,
+                replacing(None, false),
+            ),
+            (Trust::AwaitingResults, Installing, replacing(None, false)),
+            (Trust::AwaitingResults, Replaced, Trust::AwaitingResults),
+            (Trust::AwaitingResults, Replay, Trust::Replaying),
+            (trusted(), Replay, trusted()),
+            (Trust::Replaying, Replaced, trusted()),
+            (Trust::Replaying, Unreadable(why()), unreadable()),
         ];
         for (before, event, after) in table {
             let row = format!("{before:?} on {event:?}");
@@ -425,6 +473,8 @@ mod tests {
             (Trust::Trusted, true, true, false),
             (suspected(None), true, true, false),
             (foreign(None), true, true, true),
+            (Trust::AwaitingResults, true, false, true),
+            (Trust::Replaying, true, true, false),
             (unreadable(), false, false, true),
             (diverged(true), false, false, true),
             (replacing(Some(fault(true, true)), true), false, true, true),

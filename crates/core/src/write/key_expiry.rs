@@ -64,7 +64,7 @@ impl<M: StateMachine> Writes<M> {
     /// Proposes one step of expiry if it is due. Returns whether the step has been applied.
     async fn expire_keys(&self, service: &dyn PeerService, before: LogIndex) -> bool {
         let state = &self.state;
-        let Some(term) = self.raft.leader_term().filter(|_| state.serves()) else {
+        let Some(term) = self.raft.leader_term().filter(|_| state.can_lead()) else {
             return false;
         };
         // Until then, this node may not know the current settings.

@@ -144,9 +144,14 @@ impl<M: StateMachine> Writes<M> {
         content: Content,
         body: &[u8],
     ) -> Result<EntryId, WriteError> {
-        let term = self.raft.leader_term().filter(|_| self.state.serves());
+        let term = self.raft.leader_term().filter(|_| self.state.can_lead());
         let term = term.ok_or_else(|| self.not_leader())?;
         self.propose_in(term, content, body).await
+    }
+
+    /// Commits a cut in `term`, even if this node doesn't apply entries at present.
+    pub(crate) async fn commit_cut(&self, term: Term) -> Result<EntryId, WriteError> {
+        self.propose_in(term, Content::Cut, &[]).await
     }
 
     /// Like [`propose_internal`](Self::propose_internal), but only in `term`.

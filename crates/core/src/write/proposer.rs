@@ -20,7 +20,8 @@
 //! Only a rejection for a lapsed quorum is first retried, before anything else is submitted.
 //!
 //! Invariant 3 (safety rule 24: epochs): an epoch begins only when this node has applied the first
-//! entry of its term, no command is in flight, and the cluster has an id.
+//! entry of its term, no command is in flight, the cluster has an id, and no member runs an
+//! earlier engine.
 //!
 //! | result from Raft | result for the client |
 //! | --- | --- |
@@ -286,6 +287,7 @@ impl<M: StateMachine> Proposer<M> {
         let own = |id: &Option<EntryId>| id.is_some_and(|id| id.term == wanted.term);
         // These waits cannot fail, because `state` owns both senders.
         applied.wait_for(own).await.ok();
+        self.state.upgrade.wait_until_writable().await;
         // A node that is alone has no clients left from an earlier leader.
         if self.state.metadata.borrow().members.peers.len() > 1 {
             let term_began = *self.state.term_began.borrow();

@@ -25,7 +25,7 @@ pub fn follow_rules<M: StateMachine>(
 ) {
     let (cluster, tcp) = (member.membership(), tcp.map(Arc::downgrade));
     let this = member.status().node;
-    machine.set_rules_provider(move || {
+    let common = move || {
         let Some(tcp) = &tcp else { return Some(own) };
         let tcp = tcp.upgrade()?;
         let cluster = cluster.borrow().clone();
@@ -35,7 +35,11 @@ pub fn follow_rules<M: StateMachine>(
             known = known.min(common_rules(tcp.capabilities_of(*node)?)?);
         }
         Some(known)
-    });
+    };
+    // Earlier rules would claim the results of another SQLite. The member keeps the state machine
+    // from sealing any entry while a node is known to need them.
+    let oldest = Some(own.first_of_sqlite()).filter(|first| *first > Rules::V1);
+    machine.set_rules_provider(move || common().max(oldest));
 }
 
 /// Returns a callback for the oldest rules that a member is known to be limited to. A member that

@@ -93,6 +93,10 @@ impl<M: SqlMode> Mode for Sql<M> {
         self.mode.engine()
     }
 
+    fn rules(&self) -> Option<&dyn sqlrep_core::ExecutionRules> {
+        self.mode.rules()
+    }
+
     fn cut(&self) {
         self.mode.cut();
     }

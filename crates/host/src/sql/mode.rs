@@ -49,10 +49,7 @@ impl Sealed for StatementMachine {
     const NAME: &str = "hosted-statement";
 
     fn open_mode(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, HostError> {
-        let machine = Self::open(replica, settings).map_err(HostError::state)?;
-        // Raft starts before the members' rules can be looked up.
-        machine.set_rules_provider(|| None);
-        Ok(machine)
+        Self::open(replica, settings).map_err(HostError::state)
     }
 
     fn apply_settings(&self, settings: &SqlSettings) {

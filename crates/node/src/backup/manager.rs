@@ -33,7 +33,7 @@ pub(crate) struct BackupManager {
 impl BackupManager {
     pub(super) fn is_trusted(&self) -> bool {
         let status = self.member.status();
-        status.out_of_service.is_none() && status.in_doubt.is_none()
+        status.out_of_service.is_none() && status.in_doubt.is_none() && !status.lacks_results
     }
 
     pub(super) fn now_ms(&self) -> i64 {

@@ -8,7 +8,7 @@
 use crate::changes::Recorder;
 use crate::cluster::{RetentionOption, SettingOptions};
 use crate::directory::{DirectoryLock, Identity, check_no_data, check_options, leave, platform};
-use crate::machine::Machine;
+use crate::machine::{Kind, Machine};
 use crate::service::Replay;
 use crate::settings::{SharedSettings, StoredSettings, Values, switch_rules};
 use crate::{Failure, Mode, Net, NodeError, NodeOptions, extensions, recovery};
@@ -84,6 +84,9 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     let shared_settings = SharedSettings::new(identity.settings.clone());
     let machine = Machine::open(identity.mode, replica.clone(), shared_settings.clone());
     let machine = Arc::new(machine.map_err(|source| NodeError::Database { source })?);
+    if let Kind::Statement(statement) = &machine.kind {
+        statement.set_rules_max(options.rules_max);
+    }
     duties::check_log_present(&*log, &*machine, &identity.to_file())?;
     recovery::follow(&disk, &machine, log.state().last)?;
     let replay = replay(&log, &*machine);

@@ -218,6 +218,7 @@ fn of_cluster(raft: &sqlrep_core::Status) -> Vec<Problem> {
     all.extend(raft.in_doubt.iter().map(|why| {
         Kind::Suspected.with(format!("comparing its data with the other nodes: {why}"))
     }));
+    all.extend((raft.upgrade_obstacle.iter()).map(|what| Kind::UpgradeIncomplete.with(what)));
     if raft.is_full {
         let message = "the disk is full: no log entries are accepted until space is freed";
         all.push(Kind::DiskFull.with(message));

@@ -36,6 +36,7 @@ kinds! {
     MemberUnreachable = "member_unreachable",
     OutOfService = "out_of_service",
     Suspected = "suspected",
+    UpgradeIncomplete = "upgrade_incomplete",
     DiskStalled = "disk_stalled",
     DiskFull = "disk_full",
     DiskLow = "disk_low",

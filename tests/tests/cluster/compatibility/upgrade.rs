@@ -2,6 +2,7 @@
 //! the last node runs the new release.
 
 mod init;
+mod sqlite;
 
 use crate::backups::continuous::{restore, write_durably};
 use crate::backups::retention::{self, retention};
@@ -35,6 +36,16 @@ pub(crate) fn spawn(cluster: &mut Cluster, at: usize) {
     cluster.wait_until_ready();
 }
 
+/// Returns the nodes that can lead writes while the first `upgraded` of three run this release. In
+/// statement mode, all entries must be for the SQLite of the last release until no node has that.
+pub(crate) fn writing_leaders(upgraded: usize) -> std::ops::Range<usize> {
+    match (mode(), upgraded) {
+        ("statement", 1) => 1..3,
+        ("statement", 2) => 0..0,
+        _ => 0..3,
+    }
+}
+
 /// Writes one row through each running node, and retries while leadership is changing.
 fn write(cluster: &mut Cluster, rows: &mut u64) {
     for node in &mut cluster.nodes {
@@ -58,7 +69,9 @@ fn check_rows(cluster: &Cluster, rows: u64) {
 /// Stops a node, writes through the others, and restarts the node with the current release.
 fn upgrade(cluster: &mut Cluster, at: usize, rows: &mut u64) {
     cluster.nodes[at].stop();
-    write(cluster, rows);
+    if !writing_leaders(at).is_empty() {
+        write(cluster, rows);
+    }
     spawn(cluster, at);
 }
 
@@ -80,10 +93,10 @@ pub(crate) fn make_leader(cluster: &mut Cluster, leader: usize) {
     });
 }
 
-/// Makes each node the leader in turn, and writes through every node with each kind of request.
-fn write_under_each_leader(cluster: &mut Cluster, rows: &mut u64) {
+/// Makes each possible node the leader in turn, and writes through every node with each kind of request.
+fn write_under_each_leader(cluster: &mut Cluster, upgraded: usize, rows: &mut u64) {
     const INSERT: &str = "INSERT INTO t(x) VALUES (random())";
-    for leader in 0..cluster.nodes.len() {
+    for leader in writing_leaders(upgraded) {
         make_leader(cluster, leader);
         write(cluster, rows);
         for node in &cluster.nodes {
@@ -110,7 +123,7 @@ fn backup_continues_during_an_upgrade() {
     write(&mut cluster, &mut rows);
     for at in 0..3 {
         upgrade(&mut cluster, at, &mut rows);
-        write_under_each_leader(&mut cluster, &mut rows);
+        write_under_each_leader(&mut cluster, at + 1, &mut rows);
         let (_directory, file) = restore(backup.path(), &[]);
         let database = rusqlite::Connection::open(file).unwrap();
         let count = database.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, u32>(0));
@@ -185,14 +198,15 @@ fn all_nodes_serve_the_same_feed_during_an_upgrade() {
     let mut before = transactions(&cluster.nodes[0], "u");
     for at in 0..3 {
         upgrade(&mut cluster, at, &mut 0);
-        for leader in 0..3 {
+        let leaders = writing_leaders(at + 1);
+        for leader in leaders.clone() {
             make_leader(&mut cluster, leader);
             let outcome = cluster.nodes[at].write("/db/execute?transaction", &shift);
             assert_eq!(outcome, Outcome::Committed);
         }
         cluster.assert_same_checksums();
         let now = transactions(&cluster.nodes[at], "u");
-        assert_eq!(now[..now.len() - 3], before);
+        assert_eq!(now[..now.len() - leaders.len()], before);
         for node in &cluster.nodes {
             assert_eq!(transactions(node, "u"), now);
         }

@@ -3,7 +3,7 @@
 use super::backups::{insert_durably, restored_sum};
 use super::{create, succeed, sum};
 use crate::compatibility::released::unpack;
-use crate::compatibility::upgrade::{make_leader, spawn, spawn_released};
+use crate::compatibility::upgrade::{make_leader, spawn, spawn_released, writing_leaders};
 use crate::harness::cluster::Cluster;
 use crate::harness::mode::test_in_both_modes;
 
@@ -29,7 +29,9 @@ fn databases_and_their_backup_continue_during_an_upgrade() {
             true => spawn(&mut cluster, at),
             false => spawn_released(&mut cluster, at..at + 1),
         }
-        for (leader, follower) in [(0, 2), (2, 0)] {
+        let leaders = writing_leaders(at + usize::from(is_new));
+        let pairs = [(0, 2), (2, 0)].into_iter();
+        for (leader, follower) in pairs.filter(|(leader, _)| leaders.contains(leader)) {
             make_leader(&mut cluster, leader);
             let node = &cluster.nodes[follower];
             succeed(node, &["db", "fork", &newest.to_string(), "copy"]);

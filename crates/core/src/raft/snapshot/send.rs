@@ -10,6 +10,7 @@ use crate::raft::client::{Client, unreachable};
 use crate::raft::wire::{SnapshotFrame, SnapshotName, SnapshotProgress, leader_vote};
 use crate::raft::{RaftShared, RaftVote, TypeConfig, vote_in};
 use crate::state::Hold;
+use crate::state::Trust;
 use crate::worker::Worker;
 use crate::{
     AppliedState, EntryId, FrameReceiver, FrameSender, Lane, Link, MachineError, NodeId, Peer,
@@ -32,7 +33,8 @@ pub(in crate::raft) async fn send<M: StateMachine>(
     snapshot: Snapshot<M>,
     cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-    if !client.shared().state.serves() {
+    let trust = client.shared().state.trust.borrow().clone();
+    if !trust.serves() || trust == Trust::Replaying {
         let what = TransferError::Refused("this node's own state is not trusted".to_owned());
         return Err(unreachable(&what).into());
     }

@@ -109,6 +109,7 @@ impl World {
         options.log_retention_entries = self.log_retention_entries;
         options.cluster_settings = self.cluster_settings.clone();
         options.rules_max = self.rules_max;
+        self.network.announce_rules(node, self.rules_max.number());
         options.backup.clone_from(&self.backup);
         options.surroundings = Some(Platform {
             disk: Arc::new(self.disks[at].clone()) as Arc<dyn Disk>,

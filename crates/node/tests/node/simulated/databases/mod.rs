@@ -13,6 +13,7 @@ mod races;
 mod shutdown;
 pub(super) mod storage;
 mod takeovers;
+mod upgrade;
 mod writers;
 
 use super::sessions::{integers, request_of};
