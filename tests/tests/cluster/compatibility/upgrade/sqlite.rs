@@ -21,7 +21,7 @@ type Record = Lock<BTreeMap<u64, Value>>;
 
 fn insert(client: &Client, id: u64, record: &Record) {
     let sql = format!("INSERT INTO t VALUES ({id}, {CHANGED}) RETURNING x");
-    if let Ok((200, response)) = client.post("/db/request", &json!([[true, sql]]))
+    if let Ok((200, response)) = client.post("/db/request", &json!([sql]))
         && let Some(x) = response.pointer("/results/0/values/0/0")
     {
         record.lock().insert(id, x.clone());
