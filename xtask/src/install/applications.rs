@@ -25,7 +25,7 @@ pub(super) fn test(
     let workspace = "[workspace]\nresolver = \"3\"\nmembers = [\"notes\", \"libraries\"]\n";
     write_file(
         &directory.join("Cargo.toml"),
-        &format!("{workspace}{manifest_end}"),
+        &format!("{workspace}{manifest_end}{}", adapter_patch(tree)),
     )?;
     let cargo = |subcommand| users_cargo(tree, subcommand, directory, target);
     run_command(
@@ -51,6 +51,12 @@ pub(super) fn test(
     run_command("the tests of rusqlite, sqlx and Diesel", &mut tests)
 }
 
+/// Returns the line of `[patch.crates-io]` that a project with sqlx or Diesel needs.
+pub(super) fn adapter_patch(tree: &Tree) -> String {
+    let path = tree.root.join("sqlite-adapter");
+    format!("libsqlite3-sys = {{ path = {path:?} }}\n")
+}
+
 /// Copies a package into `directory`, as a member that depends on the packaged crates.
 pub(super) fn copy_project(tree: &Tree, project: &str, directory: &Path) -> TaskResult<()> {
     let (from, name) = (tree.root.join(project), project.rsplit('/').next());
@@ -62,6 +68,8 @@ pub(super) fn copy_project(tree: &Tree, project: &str, directory: &Path) -> Task
     copy.args(sources.map(|file| tree.root.join(&file.path)));
     run_command("cp", copy.arg(&to))?;
     let mut manifest = read_file(&from.join("Cargo.toml"))?.replace("[workspace]", "");
+    // Only the root of a workspace can have patches.
+    manifest.truncate(manifest.find("[patch.").unwrap_or(manifest.len()));
     for used in tree.crates() {
         let path = format!("path = \"../../crates/{used}\"");
         manifest = manifest.replace(&path, "version = \"0.1\"");

@@ -2,7 +2,7 @@
 //! them. Their sources are unchanged. If the changelog announces a break, apply its upgrade step
 //! here.
 
-use super::applications::copy_project;
+use super::applications::{adapter_patch, copy_project};
 use super::projects::Projects;
 use super::{unpack, users_cargo};
 use crate::task::{
@@ -33,7 +33,7 @@ const EXAMPLES: [(&str, &[&str]); 12] = [
 const DEPENDENCIES: &str = r#"[dependencies]
 async-trait = "0.1"
 bytes = "1"
-rusqlite = "0.42"
+rusqlite = "0.44"
 serde_json = "1"
 sqlrep = { version = "0.1", features = ["server"] }
 sqlrep-core = "0.1"
@@ -59,7 +59,8 @@ cc = { version = "1", features = ["parallel"] }
 /// Tests the programs in `release` with the crates and the binary of `tree`.
 pub(crate) fn test(tree: &Tree, release: &Tree) -> TaskResult<()> {
     let (directory, target) = (temporary_directory()?, target_dir(&tree.root)?);
-    let manifest_end = unpack(&tree.root, &target, directory.path())?;
+    // The upgrade steps are this patch, and the version of rusqlite above.
+    let manifest_end = unpack(&tree.root, &target, directory.path())? + &adapter_patch(tree);
     let projects = Projects::create(tree, directory.path().join("projects"), &manifest_end)?;
     projects.add_readmes(release)?;
     add_examples(release, &projects)?;

@@ -285,6 +285,7 @@ const SUITES: &[Suite] = &[
             "crates/host/",
             "crates/sqlrep/",
             "examples/notes/",
+            "sqlite-adapter/",
             "tests/libraries/",
             "xtask/src/install",
         ],

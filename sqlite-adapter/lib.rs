@@ -1,0 +1,3 @@
+//! The current `libsqlite3-sys`, under the version that sqlx and Diesel ask for.
+
+pub use current::*;
