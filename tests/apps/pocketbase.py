@@ -8,7 +8,7 @@ The nodes report that the database `aux` is missing until its file has moved in.
 
 The script needs FUSE, and a binary of PocketBase:
 
-  CGO_ENABLED=0 GOBIN=$PWD/target go install github.com/pocketbase/pocketbase/examples/base@v0.36.8
+  CGO_ENABLED=0 GOBIN=$PWD/target go install github.com/pocketbase/pocketbase/examples/base@v0.40.4
   tests/apps/pocketbase.py target/release/sqlrep target/base
 """
 

@@ -16,7 +16,7 @@ use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-const POCKETBASE: &str = "github.com/pocketbase/pocketbase/examples/base@v0.36.8";
+const POCKETBASE: &str = "github.com/pocketbase/pocketbase/examples/base@v0.40.4";
 
 /// Runs the cases that `words` name, or all cases.
 pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
