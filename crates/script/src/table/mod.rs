@@ -10,7 +10,7 @@
 //! | empty lines, and trailing rows of empty fields | skipped, unless there is only one column |
 //! | trailing columns without a name, or any value in the first rows | skipped |
 //! | a row with fewer fields than the header | reported in [`Row::missing`] |
-//! | a row with more fields than the header | an error |
+//! | a row with more fields than the header | an error, unless all rows end with empty ones |
 //!
 //! Values are returned as text, unchanged. Column names are trimmed. They may be empty or
 //! duplicated, which the caller must handle when it creates a table.
@@ -80,6 +80,8 @@ pub struct Table<R: Read> {
     repeats_first_row: bool,
     /// Number of fields in a complete row.
     columns: usize,
+    /// Maximum number of fields in a row, including the empty ones after the last column.
+    fields_max: usize,
     blanks: Blanks,
     /// A row that has been read, and is returned after the held-back blank rows.
     next: Option<Row>,
@@ -124,6 +126,7 @@ impl<R: Read> Table<R> {
             });
         }
         Ok(Self {
+            fields_max: find_fields_max(&first_row, records.sample()),
             records,
             header: header
                 .fields
@@ -197,11 +200,13 @@ impl<R: Read> Table<R> {
             let Some(mut row) = self.next_record()? else {
                 return Ok(None);
             };
+            let found = row.fields.len();
+            let is_padding = row.is_blank() && !self.has_single_column();
             row.trim_empty_fields(self.columns);
-            if row.fields.len() > self.columns {
+            if row.fields.len() > self.columns || (found > self.fields_max && !is_padding) {
                 return Err(ScriptError::Fields {
                     line: row.line,
-                    found: row.fields.len(),
+                    found,
                     expected: self.columns,
                     delimiter: self.delimiter(),
                 });
@@ -242,6 +247,18 @@ impl Row {
     /// Removes trailing empty fields beyond the first `columns` fields.
     fn trim_empty_fields(&mut self, columns: usize) {
         self.fields.truncate(count_used(&self.fields).max(columns));
+    }
+}
+
+/// Returns the number of fields that a row may have. Some programs end every row except the header
+/// with a delimiter. If only some rows are wider, one of their values has an unquoted delimiter,
+/// which has moved the later values into the wrong columns.
+fn find_fields_max(first_row: &Row, later_rows: impl Iterator<Item = Vec<String>>) -> usize {
+    let width = first_row.fields.len();
+    let filled = later_rows.filter(|fields| fields.iter().any(|field| !field.trim().is_empty()));
+    match filled.map(|fields| fields.len()).min() {
+        Some(narrowest) if width > 1 => narrowest.max(width),
+        _ => width,
     }
 }
 

@@ -211,6 +211,24 @@ fn a_last_column_with_values_needs_no_name() {
 }
 
 #[test]
+fn an_extra_empty_field_is_ignored_only_if_all_rows_have_it() {
+    let expected = [row(2, &["1", "2"], 0), row(4, &["3", ""], 0)];
+    assert_eq!(rows("a,b\n1,2,\n \n3,,\n,,,,\n"), expected);
+    for text in [
+        "id,name,note\n1,Bo,\n2,Smith, Ann,\n",
+        "id,name,note\n1,Bo,,\n2,Smith, Ann,,\n",
+        "greeting\nHello\nDear Ann,\n",
+        "mark\n.\n,\n",
+    ] {
+        let error = read(text.as_bytes()).expect_err(text);
+        assert!(
+            matches!(error, ScriptError::Fields { line: 3, .. }),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn rows_may_span_reads() {
     let text = format!("a,b\r\n{}", "\"é\"\"\r\n\",\"\"\r\n".repeat(25_000));
     for step in [7, 1 << 16] {
