@@ -3,6 +3,10 @@
 use rusqlite::ffi;
 use std::io;
 
+/// The end of the message of an error about a file's encoding. This remedy works for every reader,
+/// and one that has an option for the encoding appends it.
+pub const ENCODING_REMEDY: &str = "save the file as UTF-8";
+
 /// An error while reading, running or writing a script or table.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -35,10 +39,7 @@ pub enum ScriptError {
         name: String,
     },
     /// The file contains bytes that are invalid in its encoding.
-    #[error(
-        "line {line}: invalid {encoding} data; save the file as UTF-8, or name its encoding in \
-         sqlrep load, sqlrep shell or .import, as in --encoding windows-1252"
-    )]
+    #[error("line {line}: invalid {encoding} data; {ENCODING_REMEDY}")]
     Encoding {
         /// The line of the invalid bytes.
         line: u64,
@@ -48,7 +49,7 @@ pub enum ScriptError {
     /// The file contains a NUL character, at which SQLite would stop reading.
     #[error(
         "line {line}: unexpected NUL character; the file is corrupt, is binary like a workbook or \
-         an archive, or is UTF-16 without a byte-order mark, which needs --encoding utf-16le"
+         an archive, or is UTF-16 without a byte-order mark; if it is text, {ENCODING_REMEDY}"
     )]
     Nul {
         /// The line of the NUL character.

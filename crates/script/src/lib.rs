@@ -36,11 +36,11 @@ mod text;
 pub use dump::{Dumped, dump};
 #[doc(hidden)]
 pub use dump::{dump_and_warn, dump_warning};
-pub use error::ScriptError;
+pub use error::{ENCODING_REMEDY, ScriptError};
 pub use integrity::{Integrity, check_integrity};
 pub use lines::Lines;
 pub use missing::{MissingPart, PartKind, missing_parts};
-pub use raw::cast_invalid_text;
+pub use raw::RawText;
 pub use run::{PROGRESS_BYTES, run, run_with_foreign_keys};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
 #[doc(hidden)]

@@ -8,7 +8,7 @@ use std::io::Read;
 /// An iterator over the lines of any file that [`Script`](crate::Script) reads, without their line
 /// endings. It never waits for input beyond the line that it returns.
 ///
-/// Pass each statement to [`cast_invalid_text`](crate::cast_invalid_text) before you run it.
+/// Pass each statement to [`RawText::cast`](crate::RawText::cast) before you run it.
 ///
 /// ```
 /// let lines = sqlrep_script::Lines::new(&b"\xff\xfea\0\r\0\n\0b\0"[..]);

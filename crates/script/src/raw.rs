@@ -5,7 +5,8 @@
 //! followed by two hex digits. Markers are unambiguous, because a script can't contain NUL.
 //!
 //! Anywhere but in a dump's row or in a comment, such bytes mean that the file has another
-//! encoding, and storing them would garble its text.
+//! encoding, and storing them would garble its text. People write rows just as the shell does, so a
+//! dump is recognized by its opening statements, and lasts until its transaction ends.
 
 use crate::ScriptError;
 use crate::text::newlines;
@@ -14,6 +15,9 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 const MARKER: char = '\0';
+
+/// The first two statements of a dump, exactly as the `sqlite3` shell spells them.
+const OPENINGS: [[&str; 2]; 1] = [["PRAGMA foreign_keys=OFF;", "BEGIN TRANSACTION;"]];
 
 /// Appends the markers for invalid bytes.
 pub(crate) fn mark(bytes: &[u8], into: &mut String) {
@@ -29,19 +33,76 @@ fn push_hex(bytes: &[u8], into: &mut String) {
     }
 }
 
-/// Rewrites a statement from [`Lines`](crate::Lines), so that each string literal that wasn't valid
-/// UTF-8 in the file becomes a CAST of its bytes. Comments with such bytes are removed. `line` is
-/// the line on which `sql` begins.
-///
-/// # Errors
-///
-/// [`ScriptError::Encoding`] if invalid bytes are in a name, or in a statement that doesn't have
-/// the form in which the `sqlite3` shell dumps a row.
-pub fn cast_invalid_text(sql: &str, line: u64) -> Result<Cow<'_, str>, ScriptError> {
-    if !sql.contains(MARKER) {
-        return Ok(Cow::Borrowed(sql));
+/// Follows the statements of a script, to find the rows in which invalid UTF-8 is data.
+#[derive(Debug, Default)]
+pub struct RawText {
+    position: Position,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Position {
+    #[default]
+    OutsideDump,
+    /// After the first statement of an opening, with the second one that must follow.
+    Expecting(&'static str),
+    InDump,
+}
+
+impl RawText {
+    /// Rewrites the next statement from [`Lines`](crate::Lines), so that each string literal that
+    /// wasn't valid UTF-8 in the file becomes a CAST of its bytes. Comments with such bytes are
+    /// removed. `line` is the line on which `sql` begins.
+    ///
+    /// # Errors
+    ///
+    /// [`ScriptError::Encoding`] if invalid bytes are in a name, or in a statement that isn't a row
+    /// of a dump from the `sqlite3` shell.
+    pub fn cast<'a>(&mut self, sql: &'a str, line: u64) -> Result<Cow<'a, str>, ScriptError> {
+        self.advance(sql);
+        if !sql.contains(MARKER) {
+            return Ok(Cow::Borrowed(sql));
+        }
+        let is_row = self.position == Position::InDump && is_dumped_row(sql);
+        rewrite(sql, line, is_row).map(Cow::Owned)
     }
-    let is_row = is_dumped_row(sql);
+
+    /// Checks a line from [`Lines`](crate::Lines) that isn't SQL.
+    ///
+    /// # Errors
+    ///
+    /// [`ScriptError::Encoding`] if the line wasn't valid UTF-8.
+    pub fn reject(text: &str, line: u64) -> Result<(), ScriptError> {
+        match text.contains(MARKER) {
+            true => Err(encoding_error(line)),
+            false => Ok(()),
+        }
+    }
+
+    fn advance(&mut self, sql: &str) {
+        let Some(first) = tokens(sql).next() else {
+            return;
+        };
+        let statement = &sql[offset(sql, first)..];
+        let is_end = |word: &&str| first.eq_ignore_ascii_case(word);
+        self.position = match self.position {
+            Position::InDump if !["COMMIT", "END", "ROLLBACK"].iter().any(is_end) => return,
+            Position::Expecting(second) if statement == second => Position::InDump,
+            _ => match OPENINGS.iter().find(|[start, _]| *start == statement) {
+                Some([_, second]) => Position::Expecting(second),
+                None => Position::OutsideDump,
+            },
+        };
+    }
+}
+
+const fn encoding_error(line: u64) -> ScriptError {
+    ScriptError::Encoding {
+        line,
+        encoding: "UTF-8",
+    }
+}
+
+fn rewrite(sql: &str, line: u64, is_row: bool) -> Result<String, ScriptError> {
     let (mut rewritten, mut copied) = (String::new(), 0);
     let push_gap = |gap: &str, rewritten: &mut String| match gap.contains(MARKER) {
         true => rewritten.push(' '),
@@ -54,16 +115,11 @@ pub fn cast_invalid_text(sql: &str, line: u64) -> Result<Cow<'_, str>, ScriptErr
         match token.find(MARKER) {
             None => rewritten.push_str(token),
             Some(_) if is_closed_literal(token) && is_row => push_cast(token, &mut rewritten),
-            Some(at) => {
-                return Err(ScriptError::Encoding {
-                    line: line + newlines(&sql[..start + at]),
-                    encoding: "UTF-8",
-                });
-            }
+            Some(at) => return Err(encoding_error(line + newlines(&sql[..start + at]))),
         }
     }
     push_gap(&sql[copied..], &mut rewritten);
-    Ok(Cow::Owned(rewritten))
+    Ok(rewritten)
 }
 
 fn offset(sql: &str, token: &str) -> usize {

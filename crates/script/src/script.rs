@@ -4,7 +4,7 @@
 //! semicolons between statements are skipped.
 
 use crate::text::{More, Text, newlines};
-use crate::{ScriptError, cast_invalid_text};
+use crate::{RawText, ScriptError};
 use sqlrep_lexer::{Boundary, StatementSplitter};
 use std::borrow::Cow;
 use std::io::Read;
@@ -39,6 +39,7 @@ pub struct Script<R: Read> {
     text: Text<R>,
     more: More,
     splitter: StatementSplitter,
+    raw_text: RawText,
     /// The text read so far, starting no later than the current statement.
     buffer: String,
     /// The offset up to which `buffer` has been scanned.
@@ -70,6 +71,7 @@ impl<R: Read> Script<R> {
             text: Text::for_sql(input),
             more: More::Maybe,
             splitter: StatementSplitter::for_script(),
+            raw_text: RawText::default(),
             buffer: String::new(),
             at: 0,
             begin: None,
@@ -129,7 +131,7 @@ impl<R: Read> Script<R> {
         let Some(begin) = self.begin.take() else {
             return Ok(None);
         };
-        let rewritten = match cast_invalid_text(&self.buffer[begin..end], self.line)? {
+        let rewritten = match self.raw_text.cast(&self.buffer[begin..end], self.line)? {
             Cow::Borrowed(_) => None,
             Cow::Owned(sql) => Some(sql),
         };

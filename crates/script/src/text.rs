@@ -246,7 +246,7 @@ pub(crate) mod tests {
         ] {
             let error = read(Text::new(bytes, None)).unwrap_err();
             assert!(error.starts_with("line 2: "), "{error}");
-            assert!(error.contains("--encoding"), "{error}");
+            assert!(error.ends_with(crate::ENCODING_REMEDY), "{error}");
             let encoding: Encoding = name.parse().unwrap();
             let decoded = io::read_to_string(encoding.decode(Slow(bytes, 1)));
             assert_eq!(decoded.unwrap(), expected);

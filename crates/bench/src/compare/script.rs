@@ -10,7 +10,7 @@ use crate::http::client::post;
 use serde_json::Value;
 use sqlrep_env::Entropy;
 use sqlrep_lexer::{StatementKind, classify, statements, tokens};
-use sqlrep_script::{Lines, cast_invalid_text};
+use sqlrep_script::{Lines, RawText};
 use std::io::Read;
 
 const SCRIPT_BYTES_MAX: usize = 1 << 20;
@@ -217,7 +217,8 @@ fn parse_statement(
         return Err(locate(problem));
     }
     sql.push_str(text[copied..].trim_end());
-    let sql = cast_invalid_text(&sql, line as u64).map_err(|source| CompareError::Read {
+    let sql = RawText::default().cast(&sql, line as u64);
+    let sql = sql.map_err(|source| CompareError::Read {
         file: file.to_owned(),
         source,
     })?;

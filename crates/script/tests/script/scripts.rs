@@ -369,8 +369,9 @@ impl Read for Parts<'_> {
 
 #[test]
 fn only_the_rows_of_a_dump_keep_bytes_that_are_not_utf8() {
-    let script = b"CREATE TABLE t (v); -- caf\xe9\n\
-        INSERT INTO t VALUES('caf\xe9'), /* \xe9 */ ('\xc3''\xc3\xa9\n\xe2\x82');";
+    let script = b"/* WARNING */\nPRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n\
+        CREATE TABLE t (v); -- caf\xe9\n\
+        INSERT INTO t VALUES('caf\xe9'), /* \xe9 */ ('\xc3''\xc3\xa9\n\xe2\x82');\nCOMMIT;";
     for sizes in [[1], [3], [1000]] {
         let mut sqlite = memory();
         run(&mut sqlite, Parts(script, sizes.iter().cycle()), |_| {}).unwrap();
@@ -390,6 +391,45 @@ fn only_the_rows_of_a_dump_keep_bytes_that_are_not_utf8() {
         let error = run(&mut memory(), script, |_| {}).unwrap_err();
         assert!(
             matches!(error, ScriptError::Encoding { line: 2, .. }),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn a_script_that_only_resembles_a_dump_must_be_utf8() {
+    for before in [
+        "",
+        "BEGIN TRANSACTION;",
+        "PRAGMA foreign_keys=OFF;",
+        "PRAGMA foreign_keys = OFF; BEGIN TRANSACTION;",
+        "PRAGMA foreign_keys=OFF; BEGIN;",
+        "PRAGMA foreign_keys=OFF; DELETE FROM t; BEGIN TRANSACTION;",
+        "PRAGMA foreign_keys=OFF; BEGIN TRANSACTION; COMMIT;",
+        "PRAGMA foreign_keys=OFF; BEGIN TRANSACTION; end;",
+    ] {
+        let script = [before.as_bytes(), b"\nINSERT INTO t VALUES('caf\xe9');"].concat();
+        let error = Script::new(&script[..])
+            .find_map(Result::err)
+            .expect(before);
+        assert_eq!(
+            error.to_string(),
+            "line 2: invalid UTF-8 data; save the file as UTF-8"
+        );
+    }
+}
+
+#[test]
+fn a_dump_must_be_utf8_outside_its_rows() {
+    for statement in [
+        &b"INSERT INTO t VALUES ('caf\xe9');"[..],
+        b"INSERT INTO caf\xe9 VALUES(1);",
+        b"CREATE TABLE t (v DEFAULT 'caf\xe9');",
+    ] {
+        let script = [b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n", statement].concat();
+        let error = Script::new(&script[..]).find_map(Result::err).unwrap();
+        assert!(
+            matches!(error, ScriptError::Encoding { line: 3, .. }),
             "{error}"
         );
     }

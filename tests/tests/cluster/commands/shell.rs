@@ -201,7 +201,7 @@ fn every_reader_needs_another_encoding_to_be_named() {
         std::fs::write(&path, bytes).unwrap();
         path.display().to_string()
     };
-    let script = write("a.sql", b"\nINSERT INTO t VALUES ('\xa3\xf3d\x9f');");
+    let script = write("a.sql", b"\nINSERT INTO t VALUES('\xa3\xf3d\x9f');");
     let table = write("a.csv", b"city\n\xa3\xf3d\x9f\n");
     let read = format!("-c.read {script}");
     let import = format!("-c.import {table} t");
@@ -212,6 +212,10 @@ fn every_reader_needs_another_encoding_to_be_named() {
         let run = sqlrep(&[command, argument, &address, "--encoding=cp1250"], "");
         assert_eq!((run.code, &*run.err), (Some(0), ""));
     }
+    // `.restore` has no option, and prints the error that `/db/load` returns.
+    let run = sqlrep(&["shell", &format!("-c.restore {script}"), &address], "");
+    let error = "line 2: invalid UTF-8 data; save the file as UTF-8\n";
+    assert!(run.err.ends_with(error), "{run:?}");
     let rows = cluster.query_all("SELECT city, count(*) FROM t GROUP BY city");
     assert_eq!(rows, json!([["Łódź", 3]]));
 }

@@ -18,8 +18,8 @@ pub(crate) use error::FileError;
 pub(crate) use mounted::check_restorable;
 pub(crate) use save::{download, save};
 
-use crate::client::Client;
 use crate::client::remote::DatabaseAddress;
+use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::output::progress::Progress;
 use crate::output::terminal;
@@ -28,7 +28,7 @@ use error::file_error;
 use jiff::Timestamp;
 use save::{SaveOptions, save_with};
 use sqlrep_backup::{BackupError, BackupKey, decrypt_if_encrypted};
-use sqlrep_script::Encoding;
+use sqlrep_script::{ENCODING_REMEDY, Encoding};
 use sqlrep_server::LocalFile;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::fs::File;
@@ -73,6 +73,12 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
             encoding: arguments.encoding,
         };
         restore_with(&client, &arguments.file, &options)
+    });
+    let loaded = loaded.map_err(|error| match error {
+        FileError::Client(ClientError::Rejected(cause)) => {
+            ClientError::Rejected(suggest_encoding(&cause, "pass")).into()
+        }
+        other => other,
     });
     if let Ok(true) = loaded {
         report_replacement(&client, &arguments.node, began);
@@ -150,6 +156,16 @@ pub(crate) fn decode<'a>(script: impl Read + 'a, encoding: Option<Encoding>) -> 
     match encoding {
         Some(encoding) => Box::new(encoding.decode(script)),
         None => Box::new(script),
+    }
+}
+
+/// Returns the message of an error, and adds `--encoding` if the error is about the encoding.
+/// `action` tells the user where to put that option. The message may come from a node.
+pub(crate) fn suggest_encoding(error: &impl ToString, action: &str) -> String {
+    let message = error.to_string();
+    match message.ends_with(ENCODING_REMEDY) {
+        true => format!("{message}, or {action} --encoding NAME, such as windows-1252 or utf-16le"),
+        false => message,
     }
 }
 

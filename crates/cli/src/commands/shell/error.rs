@@ -1,7 +1,7 @@
 //! The errors of a statement or a dot command.
 
 use crate::client::ClientError;
-use crate::commands::files::FileError;
+use crate::commands::files::{FileError, suggest_encoding};
 use sqlrep_script::ScriptError;
 use std::io;
 
@@ -21,7 +21,7 @@ pub(super) enum ShellError {
     #[error(transparent)]
     File(#[from] FileError),
     /// A script isn't valid text.
-    #[error(transparent)]
+    #[error("{}", suggest_encoding(.0, "start the shell with"))]
     Script(#[from] ScriptError),
     /// Writing the results or opening a file failed.
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! Streams the statements and dot commands of a script.
 
 use super::statements::{Part, Statements};
-use sqlrep_script::{Lines, ScriptError, cast_invalid_text};
+use sqlrep_script::{Lines, RawText, ScriptError};
 use std::collections::VecDeque;
 use std::io::Read;
 
@@ -18,6 +18,7 @@ pub(super) struct Parts<R: Read> {
     /// The number of the latest line.
     line: u64,
     pending: Statements,
+    raw_text: RawText,
     /// The parts that end in the latest line, and haven't been returned yet.
     complete: VecDeque<Part>,
 }
@@ -28,6 +29,7 @@ impl<R: Read> Parts<R> {
             lines: Lines::new(script),
             line: 0,
             pending: Statements::default(),
+            raw_text: RawText::default(),
             complete: VecDeque::new(),
         }
     }
@@ -45,9 +47,12 @@ impl<R: Read> Parts<R> {
         let part = match self.complete.pop_front() {
             Some(Part::Statement(sql)) => {
                 let first_line = first_line(&sql, self.line);
-                Part::Statement(cast_invalid_text(&sql, first_line)?.into_owned())
+                Part::Statement(self.raw_text.cast(&sql, first_line)?.into_owned())
             }
-            Some(command) => command,
+            Some(Part::Command(command)) => {
+                RawText::reject(&command, self.line)?;
+                Part::Command(command)
+            }
             None => return Ok(None),
         };
         let last_line = self.line;

@@ -1,5 +1,6 @@
 //! The messages of a failed import.
 
+use crate::commands::files::suggest_encoding;
 use crate::commands::shell::error::ShellError;
 use sqlrep_script::ScriptError;
 
@@ -23,5 +24,5 @@ pub(super) fn file_error(error: ScriptError) -> ShellError {
         }
         _ => "",
     };
-    ShellError::Command(format!("{error}{hint}"))
+    ShellError::Command(suggest_encoding(&error, "pass") + hint)
 }

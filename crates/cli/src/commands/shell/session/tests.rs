@@ -217,10 +217,6 @@ fn read_decodes_files_as_a_load_does() {
     let wide: Vec<u8> = wide.flat_map(u16::to_le_bytes).collect();
     for (bytes, request) in [
         (&wide[..], r#"["SELECT 'é';"]"#),
-        (
-            b"INSERT INTO t VALUES('\xe9');",
-            r#"["INSERT INTO t VALUES( CAST(X'E9' AS TEXT) );"]"#,
-        ),
         (b"PRAGMA writable_schema=ON; INSERT INTO x;", "restore"),
     ] {
         assert_eq!(read_file(bytes), (String::new(), vec![request.to_owned()]));
@@ -233,7 +229,8 @@ fn errors_of_read_name_the_file() {
         (&b"-- tables\rCREATE TABLE t (x);\r"[..], "the file uses CR"),
         (b"\nSELECT bad;", "line 2: no such table"),
         (b"\nSELECT caf\xe9\n;", "line 2: invalid UTF-8"),
-        (b"\nSELECT 'caf\xe9';", "line 2: invalid UTF-8"),
+        (b"\nINSERT INTO t VALUES('\xe9');", "line 2: invalid UTF-8"),
+        (b"\n.import a.csv caf\xe9", "line 2: invalid UTF-8"),
         (b"SQLite format 3\0", "line 1: unexpected NUL"),
     ] {
         let (error, _) = read_file(bytes);
@@ -242,6 +239,14 @@ fn errors_of_read_name_the_file() {
 }
 
 const DUMP_START: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
+
+#[test]
+fn a_row_of_a_dump_keeps_its_bytes() {
+    let dump = [DUMP_START.as_bytes(), b"INSERT INTO t VALUES('\xe9');"].concat();
+    let (error, requests) = read_file(&dump);
+    let expected = r#"["INSERT INTO t VALUES( CAST(X'E9' AS TEXT) );"]"#;
+    assert_eq!((&*error, &*requests[2]), ("", expected));
+}
 
 #[test]
 fn a_dump_that_a_connection_cannot_run_is_loaded_with_its_line_numbers() {
