@@ -1,9 +1,9 @@
 //! Checks and runs one statement of a script.
 
 use super::guard::{ControlStatement, Guard, Savepoint, StatementFacts};
-use crate::ScriptError;
 use crate::error::code_and_message;
 use crate::script::first_words;
+use crate::{ScriptError, clears_missing_sequence};
 use rusqlite::config::DbConfig;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement, ffi};
@@ -144,21 +144,11 @@ impl<'r> StatementRunner<'r> {
         self.guard.compile();
         match batch.next() {
             Ok(statement) => Ok(statement.map(|statement| (statement, self.guard.run()))),
-            Err(error) if self.clears_missing_sequence(&error) => Ok(None),
+            Err(error) if clears_missing_sequence(self.sql, &code_and_message(&error).1) => {
+                Ok(None)
+            }
             Err(error) => Err(self.failed(&error)),
         }
-    }
-
-    /// Whether `error` comes from clearing a missing `sqlite_sequence`. The `sqlite3` shell
-    /// includes that DELETE in a dump even if the dump has no AUTOINCREMENT table that would create
-    /// `sqlite_sequence`.
-    fn clears_missing_sequence(&self, error: &rusqlite::Error) -> bool {
-        let words: Vec<String> = first_words(self.sql)
-            .split(' ')
-            .map(|word| word.trim_matches('"').to_ascii_lowercase())
-            .collect();
-        words == ["delete", "from", "sqlite_sequence"]
-            && code_and_message(error).1 == "no such table: sqlite_sequence"
     }
 
     fn step(&self, mut statement: Statement<'_>) -> Result<(), ScriptError> {

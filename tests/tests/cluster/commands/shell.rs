@@ -14,6 +14,7 @@ test_in_both_modes!(
     a_script_prints_what_sqlite_returns,
     a_failed_script_leaves_nothing_behind,
     a_piped_dump_of_a_current_sqlite3_is_loaded,
+    a_dump_may_clear_the_counters_of_dropped_tables,
     an_import_beyond_the_limits_succeeds_beside_writers,
 );
 
@@ -188,6 +189,29 @@ fn a_piped_dump_of_a_current_sqlite3_is_loaded() {
     let query = "SELECT item, seq FROM t, sqlite_sequence";
     let run = shell(address, &format!("{dump}COMMIT;\n{query}"));
     assert_eq!((&*run.out, &*run.err), ("item,seq\ntea,5\n", ""));
+}
+
+/// Version 3.40 of `sqlite3` writes such a dump.
+fn a_dump_may_clear_the_counters_of_dropped_tables() {
+    let cluster = Cluster::start(1);
+    let address = &cluster.nodes[0].http;
+    let dump = "PRAGMA foreign_keys=OFF;
+        BEGIN TRANSACTION;
+        CREATE TABLE t(item);
+        INSERT INTO t VALUES('tea');
+        DELETE FROM sqlite_sequence;
+        COMMIT;\n";
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("dump.sql");
+    std::fs::write(&path, dump).unwrap();
+    let read = format!(".read {}\n", path.display());
+    let restore = format!(".restore {}\n", path.display());
+    for load in [dump, &read, &restore] {
+        let run = shell(address, &format!("{load}SELECT * FROM t; DROP TABLE t"));
+        assert_eq!((&*run.out, &*run.err), ("item\ntea\n", ""), "{load}");
+    }
+    let run = shell(address, "DELETE FROM sqlite_sequence");
+    assert_eq!(run.err, "error: no such table: sqlite_sequence\n");
 }
 
 #[test]

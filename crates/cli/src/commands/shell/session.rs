@@ -22,7 +22,7 @@ use crate::output::terminal;
 use rusqlite::types::Value;
 use sqlrep_env::Clock;
 use sqlrep_lexer::terminator;
-use sqlrep_script::{Encoding, ScriptError};
+use sqlrep_script::{Encoding, ScriptError, clears_missing_sequence};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -223,7 +223,13 @@ impl<N: Node> Session<'_, N> {
         }
         for next in Parts::new(dump.text) {
             let next = next?;
-            self.part(&next.part, next.last_line)?;
+            match (self.part(&next.part, next.last_line), &next.part) {
+                (Err(ShellError::Sql(message)), Part::Statement(sql))
+                    if clears_missing_sequence(sql, &message) => {}
+                (result, _) => {
+                    result?;
+                }
+            }
         }
         Ok(())
     }
