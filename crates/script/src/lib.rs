@@ -44,7 +44,7 @@ pub use missing::{MissingPart, PartKind, missing_parts};
 pub use raw::RawText;
 pub use run::{PROGRESS_BYTES, run, run_with_foreign_keys};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
-pub use sqlite3::clears_missing_sequence;
+pub use sqlite3::{DEFENSIVE_OFF, clears_missing_sequence};
 #[doc(hidden)]
 pub use sqlrep_alter::rebuild::REJECTION as REBUILD_REJECTION;
 pub use table::{COLUMNS_MAX, ROW_BYTES_MAX, Row, Table, TableOptions};

@@ -16,8 +16,11 @@ use std::fmt::Write;
 
 const MARKER: char = '\0';
 
-/// The first two statements of a dump, exactly as the `sqlite3` shell spells them.
-const OPENINGS: [[&str; 2]; 1] = [["PRAGMA foreign_keys=OFF;", "BEGIN TRANSACTION;"]];
+/// The first two statements of `.dump` and of `.recover`, exactly as `sqlite3` spells them.
+const OPENINGS: [[&str; 2]; 2] = [
+    ["PRAGMA foreign_keys=OFF;", "BEGIN TRANSACTION;"],
+    ["BEGIN;", "PRAGMA writable_schema = on;"],
+];
 
 /// Appends the markers for invalid bytes.
 pub(crate) fn mark(bytes: &[u8], into: &mut String) {
@@ -126,12 +129,15 @@ fn offset(sql: &str, token: &str) -> usize {
     token.as_ptr().addr() - sql.as_ptr().addr()
 }
 
-/// Returns whether a statement is spelled exactly like `INSERT INTO name VALUES(`.
+/// Returns whether a statement is spelled exactly like `INSERT INTO name VALUES(`, or like a row
+/// from `.recover`.
 fn is_dumped_row(sql: &str) -> bool {
     let is_at = |token: &str, text: &str| sql[offset(sql, token)..].starts_with(text);
     let mut words = tokens(sql);
-    let first = words.next();
-    first.is_some_and(|word| is_at(word, "INSERT INTO ")) && words.any(|it| is_at(it, "VALUES("))
+    words.next().is_some_and(|first| {
+        is_at(first, "INSERT OR IGNORE INTO '")
+            || (is_at(first, "INSERT INTO ") && words.any(|it| is_at(it, "VALUES(")))
+    })
 }
 
 fn is_closed_literal(token: &str) -> bool {

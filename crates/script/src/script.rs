@@ -4,7 +4,7 @@
 //! semicolons between statements are skipped.
 
 use crate::text::{More, Text, newlines};
-use crate::{RawText, ScriptError};
+use crate::{DEFENSIVE_OFF, RawText, ScriptError};
 use sqlrep_lexer::{Boundary, StatementSplitter};
 use std::borrow::Cow;
 use std::io::Read;
@@ -122,7 +122,7 @@ impl<R: Read> Script<R> {
         self.count_to(begin);
         self.begin = Some(begin);
         match self.buffer.as_bytes()[begin] {
-            b'.' => Err(self.dot_command()),
+            b'.' => self.skip_dot_command(),
             _ => Ok(()),
         }
     }
@@ -182,20 +182,30 @@ impl<R: Read> Script<R> {
         }
     }
 
-    fn dot_command(&mut self) -> ScriptError {
-        // Read the rest of the command for the message. A read error is ignored, because it occurs
-        // later in the file than the error being reported.
-        while self.more == More::Maybe && self.buffer.len() < self.at + 4 * SHOWN_CHARS {
-            if self.read_more().is_err() {
-                break;
-            }
+    /// Skips [`DEFENSIVE_OFF`], and rejects any other dot command.
+    fn skip_dot_command(&mut self) -> Result<(), ScriptError> {
+        // A read error occurs later in the file than the command, which is therefore checked first.
+        let mut read = Ok(());
+        while read.is_ok() && self.more == More::Maybe && !self.has_line_or_excerpt() {
+            read = self.read_more();
         }
-        let begin = self.begin.unwrap_or_default();
+        let begin = self.begin.take().unwrap_or_default();
         let line = self.buffer[begin..].lines().next().unwrap_or_default();
-        ScriptError::DotCommand {
-            line: self.line,
-            command: line.chars().take(SHOWN_CHARS).collect(),
+        if line != DEFENSIVE_OFF {
+            return Err(ScriptError::DotCommand {
+                line: self.line,
+                command: line.chars().take(SHOWN_CHARS).collect(),
+            });
         }
+        self.at = begin + line.len();
+        self.splitter = StatementSplitter::for_script();
+        read
+    }
+
+    /// Returns whether the buffer has the rest of the current line, or enough of it for a message.
+    fn has_line_or_excerpt(&self) -> bool {
+        let rest = &self.buffer.as_bytes()[self.at..];
+        rest.len() >= 4 * SHOWN_CHARS || rest.contains(&b'\n')
     }
 }
 

@@ -332,6 +332,30 @@ COMMIT;
 }
 
 #[test]
+fn the_output_of_recover_loads() {
+    let script = b".dbconfig defensive off
+BEGIN;
+PRAGMA writable_schema = on;
+PRAGMA encoding = 'UTF-8';
+CREATE TABLE sqlite_sequence(name,seq);
+CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a);
+INSERT OR IGNORE INTO 't'('id', 'a') VALUES (1, 'caf\xe9');
+DELETE FROM sqlite_sequence;
+INSERT OR IGNORE INTO 'sqlite_sequence'(_rowid_, 'name', 'seq') VALUES (1, 't', 9);
+PRAGMA writable_schema = off;
+COMMIT;
+";
+    for sizes in [[1], [1000]] {
+        let mut sqlite = memory();
+        run(&mut sqlite, Parts(script, sizes.iter().cycle()), |_| {}).unwrap();
+        let stored = rows(&sqlite, "SELECT hex(a) || seq FROM t, sqlite_sequence");
+        assert_eq!(stored, ["\"636166E99\""]);
+    }
+    let error = run_script(&mut memory(), ".dbconfig defensive off\nSELECT\0").unwrap_err();
+    assert!(matches!(error, ScriptError::Nul { line: 2 }), "{error}");
+}
+
+#[test]
 fn progress_reports_input_bytes() {
     let mut script = "CREATE TABLE t (a);\n".to_owned();
     script.push_str(

@@ -112,8 +112,13 @@ fn find_endings<R: Read>(
     if is_statement(first, WRITABLE_SCHEMA_ON) {
         return Some(&["PRAGMA writable_schema = OFF"]);
     }
-    let is_dump = is_statement(first, FOREIGN_KEYS_OFF)
-        && matches!(rest.peek(), Some(Ok(second)) if is_statement(second, BEGIN));
+    let mut begins_with = |start: &str, next: &str| {
+        is_statement(first, start)
+            && matches!(rest.peek(), Some(Ok(second)) if is_statement(second, next))
+    };
+    // The second form comes from `.recover`.
+    let is_dump =
+        begins_with(FOREIGN_KEYS_OFF, BEGIN) || begins_with("BEGIN ;", WRITABLE_SCHEMA_ON);
     is_dump.then_some(&["COMMIT", "END", "ROLLBACK ;"])
 }
 

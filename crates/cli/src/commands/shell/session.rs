@@ -22,7 +22,7 @@ use crate::output::terminal;
 use rusqlite::types::Value;
 use sqlrep_env::Clock;
 use sqlrep_lexer::terminator;
-use sqlrep_script::{Encoding, ScriptError, clears_missing_sequence};
+use sqlrep_script::{DEFENSIVE_OFF, Encoding, ScriptError, clears_missing_sequence};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -205,6 +205,9 @@ impl<N: Node> Session<'_, N> {
     pub(super) fn script(&mut self, script: impl Read) -> Result<Next, ShellError> {
         let mut parts = Parts::new(script).peekable();
         while let Some(next) = parts.next().transpose()? {
+            if matches!(&next.part, Part::Command(command) if command == DEFENSIVE_OFF) {
+                continue;
+            }
             if !self.node.in_transaction()
                 && let Some(dump) = HeldDump::take(&next, &mut parts)?
             {

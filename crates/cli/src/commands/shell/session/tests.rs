@@ -265,6 +265,16 @@ fn a_dump_that_a_connection_cannot_run_is_loaded_with_its_line_numbers() {
 }
 
 #[test]
+fn the_output_of_recover_is_loaded() {
+    let dump = "BEGIN;\nPRAGMA writable_schema = on;\nPRAGMA writable_schema = off;\nCOMMIT;";
+    for first_line in ["", DEFENSIVE_OFF] {
+        let (_, end, requests) = shell(&format!("{first_line}\n{dump}\n"));
+        assert_eq!(end.unwrap(), Next::Continue);
+        assert_eq!(requests, [(format!("load \n{dump}"), String::new())]);
+    }
+}
+
+#[test]
 fn any_other_dump_runs_on_the_connection() {
     for (middle, printed) in [
         ("DELETE FROM t;", ""),
