@@ -263,14 +263,11 @@ fn the_mode_and_the_separator_apply_to_exports_and_imports() {
 }
 
 #[test]
-fn a_csv_export_reports_its_blobs() {
+fn a_csv_export_rejects_blobs() {
     let cluster = Cluster::start(1);
     let run = shell(&cluster.nodes[0].http, "SELECT 1 AS a, x'41ff' AS b");
-    assert_eq!(run.out, "a,b\n1,Qf8=\n");
-    assert!(
-        run.err.contains("BLOBs, first in the column \"b\""),
-        "{run:?}"
-    );
+    assert_eq!((run.code, &*run.out), (Some(1), ""));
+    assert!(run.err.contains("the column \"b\" has a BLOB"), "{run:?}");
 }
 
 #[test]

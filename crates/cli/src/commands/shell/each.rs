@@ -26,10 +26,11 @@ pub(super) fn run(client: Client, arguments: &ShellArguments) -> Result<(), Stri
     );
     for rows in combine(results) {
         let text = arguments.format().lay_out(&rows, Layout::default());
+        let text = text.map_err(|error| match &outcome {
+            Ok(()) => error,
+            Err(failures) => format!("{error}; {failures}"),
+        })?;
         terminal::out(&text).map_err(|error| error.to_string())?;
-        if let Some(warning) = arguments.format().find_loss(&rows) {
-            terminal::note(&warning);
-        }
     }
     outcome
 }

@@ -1,8 +1,9 @@
 //! The output formats of the shell.
 //!
 //! `table` and `line` are for people, and escape control characters. The others are for
-//! programs. Every format prints a float with enough digits to identify it, and every byte of a
-//! BLOB: as a SQL literal for people, and in base64 for programs.
+//! programs. Every format prints a float with enough digits to identify it. A BLOB is a SQL literal
+//! for people, and base64 in JSON. `csv` and `tabs` reject it, because an import would store any
+//! representation as text.
 
 use crate::output::terminal::escape_control;
 use base64::Engine;
@@ -80,39 +81,42 @@ impl Format {
         }
     }
 
-    /// Returns a warning if these rows have a BLOB that an import of the output would take for
-    /// text.
-    pub(super) fn find_loss(self, result: &Rows) -> Option<String> {
-        self.delimiter()?;
+    fn reject_blobs(self, result: &Rows) -> Result<(), String> {
         let mut values = result
             .values
             .iter()
             .flat_map(|row| row.iter().zip(&result.columns));
-        let (_, column) = values.find(|(value, _)| matches!(value, Value::Blob(_)))?;
-        Some(format!(
-            "warning: BLOBs, first in the column {column:?}, were written as base64, which an \
-             import stores as text; use .dump to keep them, or select their hex()\n"
-        ))
+        match values.find(|(value, _)| matches!(value, Value::Blob(_))) {
+            Some((_, column)) => Err(format!(
+                "the statement has run, but the column {column:?} has a BLOB, which the format {} \
+                 can't represent; select its hex(), or use the format line, or .dump",
+                self.name()
+            )),
+            None => Ok(()),
+        }
     }
 
     #[cfg(test)]
     fn show(self, result: &Rows) -> String {
-        self.lay_out(result, Layout::default())
+        self.lay_out(result, Layout::default()).unwrap()
     }
 
     /// Formats the rows. Returns an empty string for a statement that has no result columns.
-    pub(super) fn lay_out(self, result: &Rows, layout: Layout) -> String {
+    pub(super) fn lay_out(self, result: &Rows, layout: Layout) -> Result<String, String> {
         let (columns, rows) = (&result.columns, &result.values);
         if columns.is_empty() {
-            return String::new();
+            return Ok(String::new());
         }
-        match self {
+        if self.delimiter().is_some() {
+            self.reject_blobs(result)?;
+        }
+        Ok(match self {
             Self::Table => table(columns, rows, layout),
             Self::Csv => csv(columns, rows, layout, ','),
             Self::Tabs => csv(columns, rows, layout, '\t'),
             Self::Json => json(columns, rows),
             Self::Line => line(columns, rows),
-        }
+        })
     }
 }
 
@@ -267,13 +271,24 @@ mod tests {
     }
 
     #[test]
-    fn blobs_and_floats_lose_nothing() {
+    fn a_blob_is_never_written_as_a_field() {
+        let blob = [Value::Null, Value::Blob(vec![0x41, 0xff])];
+        let result = rows(&["a", "b"], &[&blob]);
+        assert_eq!(Format::Line.show(&result), "a = NULL\nb = X'41FF'\n");
+        assert_eq!(
+            Format::Json.show(&result),
+            "[{\"a\":null,\"b\":\"Qf8=\"}]\n"
+        );
+        for format in [Format::Csv, Format::Tabs] {
+            let error = format.lay_out(&result, Layout::default()).unwrap_err();
+            assert!(error.contains("the column \"b\" has a BLOB"), "{error}");
+        }
+    }
+
+    #[test]
+    fn floats_lose_nothing() {
         let sum = "0.30000000000000004";
         for (value, [line, csv, json]) in [
-            (
-                Value::Blob(vec![0x41, 0xff]),
-                ["X'41FF'", "Qf8=", "\"Qf8=\""],
-            ),
             (Value::Real(f64::INFINITY), ["Inf", "Inf", "9.0e+999"]),
             (
                 Value::Real(f64::NEG_INFINITY),
@@ -337,7 +352,7 @@ mod tests {
         let long = string(&"x".repeat(50));
         for (count, is_table) in [(2, true), (3, false)] {
             let wide = rows(&vec!["a"; count], &[&vec![long.clone(); count]]);
-            let text = Format::Table.lay_out(&wide, layout);
+            let text = Format::Table.lay_out(&wide, layout).unwrap();
             assert!(
                 text.lines().all(|line| line.chars().count() <= 60),
                 "{text}"

@@ -245,10 +245,8 @@ impl<N: Node> Session<'_, N> {
         let mut layout = self.layout;
         layout.width = layout.width.filter(|_| self.file.is_none());
         let tree = plan::tree(statement, &rows).filter(|_| self.format == Format::Table);
-        self.print(&tree.unwrap_or_else(|| self.format.lay_out(&rows, layout)))?;
-        if let Some(warning) = self.format.find_loss(&rows) {
-            terminal::note(&warning);
-        }
+        let text = tree.map_or_else(|| self.format.lay_out(&rows, layout), Ok);
+        self.print(&text.map_err(ShellError::Command)?)?;
         if self.timer {
             self.print(&format!("{:.3} ms\n", took.as_secs_f64() * 1000.0))?;
         }
