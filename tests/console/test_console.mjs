@@ -132,13 +132,18 @@ async function historySurvivesAReload({ page, button, cells }) {
 }
 
 /** @param {User} user */
-async function exportsAreExactAndSafe({ cells, download }) {
-  await cells(`SELECT '=1+1' AS "@a", -9007199254740993 AS n, -9e999 AS n, x'00ff' AS b, NULL AS z
-    UNION ALL SELECT ' +é;-1', 1.0, '', 'a,"b"' || char(10), char(9)`);
+async function exportsAreExactAndSafe({ page, button, cells, download }) {
+  const select = (/** @type {string} */ bytes) =>
+    cells(`SELECT '=1+1' AS "@a", -9007199254740993 AS n, -9e999 AS n, ${bytes} AS b, NULL AS z
+      UNION ALL SELECT ' +é;-1', 1.0, '', 'a,"b"' || char(10), char(9)`);
+  await select("hex(x'00ff')");
   assert.equal(
     String(await download("Export CSV")),
-    `\ufeff'@a,n,n,b,z\r\n'=1+1,-9007199254740993,'-Inf,X'00FF',\r\n"' +é;'-1",1.0,"","a,""b""\n","'\t"\r\n`,
+    `\ufeff'@a,n,n,b,z\r\n'=1+1,-9007199254740993,'-Inf,00FF,\r\n"' +é;'-1",1.0,"","a,""b""\n","'\t"\r\n`,
   );
+  await select("x'00ff'");
+  await button("Export CSV").click();
+  await page.getByText('The column "b" has a BLOB').waitFor();
   assert.equal(
     String(await download("Export JSON")),
     `[{"@a":"=1+1","n":-9007199254740993,"n:1":-9.0e+999,"b":{"base64":"AP8="},"z":null},\n` +

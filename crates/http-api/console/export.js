@@ -27,9 +27,17 @@ function csvText(text) {
   return safe === "" || /[",;\s]/.test(safe) ? `"${safe.replaceAll('"', '""')}"` : safe;
 }
 
-/** @param {Value} value */
-function csvValue(value) {
+/**
+ * @param {Value} value
+ * @param {string | undefined} column
+ */
+function csvValue(value, column) {
   if (value.type === "null") return "";
+  // An import would store any representation of a BLOB as text.
+  if (value.type === "blob") {
+    const remedy = "Export JSON, or select its hex() in the SQL editor.";
+    throw new Error(`The column "${column}" has a BLOB, which CSV can't represent. ${remedy}`);
+  }
   const isNumber =
     value.type === "integer" || (value.type === "float" && Number.isFinite(value.value));
   return isNumber ? formatValue(value) : csvText(formatValue(value));
@@ -47,7 +55,8 @@ const csvLine = (fields) => `${fields.join(",") || '""'}\r\n`;
  * @returns {Layout}
  */
 function csvLayout(names) {
-  const line = (/** @type {Value[]} */ row) => csvLine(row.map(csvValue));
+  const line = (/** @type {Value[]} */ row) =>
+    csvLine(row.map((value, column) => csvValue(value, names[column])));
   return { start: `\ufeff${csvLine(names.map(csvText))}`, line, separator: "", end: "" };
 }
 
