@@ -226,6 +226,26 @@ async function anExportCanExceedTheLimitsOfAQuery({ page, openTable, download })
   await page.unrouteAll({ behavior: "wait" });
 }
 
+/** @param {User} user */
+async function anExportOfATableResumesAtARowid({ page, openTable, filter, download }) {
+  // 5,000 rows of 100 columns are a chunk. The rowids are negative, and too large for a double.
+  const empty = Array.from({ length: 99 }, (_, index) => `c${index}`);
+  await request([
+    `CREATE TABLE wide (i, ${empty})`,
+    `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5101)
+      INSERT INTO wide (rowid, i) SELECT 3 * i - 9223372036854775807, i FROM n`,
+  ]);
+  await page.reload();
+  await openTable("wide");
+  await filter("i", ">", "1");
+  const sent = /** @type {string[]} */ ([]);
+  page.on("request", (request) => sent.push(request.postData() ?? ""));
+  const lines = String(await download("Export CSV")).split("\r\n");
+  assert.equal(lines.length, 5102);
+  assert.ok(lines.slice(1, -1).every((line, index) => line.startsWith(`${index + 2},`)));
+  assert.doesNotMatch(sent.join("\n"), /SELECT \*.*OFFSET [1-9]/);
+}
+
 export const TESTS = [
   failedTransactionsAreReported,
   anUnknownOutcomeIsNotCalledARollback,
@@ -234,6 +254,7 @@ export const TESTS = [
   aDoubleClickRunsOnce,
   filtersFindDatesAndBlobs,
   anExportCanExceedTheLimitsOfAQuery,
+  anExportOfATableResumesAtARowid,
 ];
 
 /** Kills the leader during a transaction on a follower. */

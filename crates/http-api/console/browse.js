@@ -155,7 +155,7 @@ function renderPage(table, selection, fetched) {
   const tools = [
     summary,
     pager(page, hasNext, (to) => navigate({ page: to })),
-    exportButtons(table.name, () => readInChunks(sql, table.columns.length)),
+    exportButtons(table.name, () => readInChunks(table, selection)),
     button("Edit as SQL", () => edit(`${sql}\nLIMIT ${PAGE_ROWS} OFFSET ${page * PAGE_ROWS}`)),
   ];
   const names = table.columns.map(({ name }) => name);

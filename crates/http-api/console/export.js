@@ -3,6 +3,7 @@
 
 import { Connection, SqlError } from "./connection.js";
 import { button, download, element, errorNotice, plural } from "./page.js";
+import { selectRows } from "./selection.js";
 import { formatValue } from "./values.js";
 
 /** @typedef {import("./values.js").Value} Value */
@@ -96,14 +97,19 @@ function jsonLayout(names) {
 }
 
 /**
- * Yields the rows of a query, which may exceed the limits of one result. A read transaction makes
- * all chunks show the same state.
- * @param {string} sql A query without a LIMIT.
- * @param {number} columns
+ * Yields the selected rows, which may exceed the limits of one result. A read transaction makes all
+ * chunks show the same state.
+ *
+ * An OFFSET reads all earlier rows again, so a chunk starts after the previous one's last rowid if
+ * the rows are in that order. Other keys may not survive the round trip, such as invalid UTF-8.
+ * @param {import("./schema.js").Table} table
+ * @param {import("./selection.js").Selection} selection
  */
-export async function* readInChunks(sql, columns) {
+export async function* readInChunks(table, selection) {
+  const rowid = selection.sort === undefined ? table.rowid : undefined;
+  const rest = { ...selection };
   const connection = new Connection();
-  const rowsMax = Math.ceil(CHUNK_VALUES / columns);
+  const rowsMax = Math.ceil(CHUNK_VALUES / table.columns.length);
   let limit = rowsMax;
   let offset = 0;
   try {
@@ -111,7 +117,9 @@ export async function* readInChunks(sql, columns) {
     for (;;) {
       let chunk;
       try {
-        chunk = await connection.execute(`${sql}\nLIMIT ${limit} OFFSET ${offset}`);
+        chunk = await connection.execute(
+          `${selectRows(table, rest)}\nLIMIT ${limit} OFFSET ${offset}`,
+        );
       } catch (error) {
         const isTooLarge = error instanceof SqlError && TOO_LARGE.includes(error.code);
         if (!isTooLarge || limit === 1) throw error;
@@ -120,7 +128,15 @@ export async function* readInChunks(sql, columns) {
       }
       yield chunk;
       if (chunk.rows.length < limit) return;
-      offset += limit;
+      if (rowid === undefined) {
+        offset += limit;
+      } else {
+        // The rowid needs its own query, because the table may have the most columns allowed.
+        const last = `${selectRows(table, rest, rowid)}\nLIMIT 1 OFFSET ${limit - 1}`;
+        const [value] = (await connection.execute(last)).rows.flat();
+        if (value?.type !== "integer") throw new Error("failed to read the rowid of a row");
+        rest.after = value.value;
+      }
       limit = Math.min(limit * 2, rowsMax);
     }
   } finally {

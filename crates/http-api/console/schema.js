@@ -13,6 +13,7 @@ import { formatValue, quoteName, quoteText } from "./values.js";
  * @property {string} name
  * @property {Column[]} columns
  * @property {string[]} key SQL expressions that identify a row. A view has none.
+ * @property {string | undefined} rowid The name of the rowid, if that is the key.
  * @property {string} definition The CREATE statements of the table, its indexes and its triggers.
  */
 
@@ -56,7 +57,8 @@ export async function describe(name) {
     primary.sort((a, b) => Number(a[2]) - Number(b[2]));
     key = primary.map(([name = ""]) => quoteName(name));
   }
-  return { name, columns, key, definition: statements.flat().join("\n") };
+  const rowid = listed[1] === "1" ? undefined : key[0];
+  return { name, columns, key, rowid, definition: statements.flat().join("\n") };
 }
 
 /** @param {string} name */

@@ -16,6 +16,7 @@ import { quoteName, quoteText } from "./values.js";
  * @property {string | undefined} sort
  * @property {boolean} descending
  * @property {number} page The page, counted from 0.
+ * @property {string} [after] The rowid after which the rows begin. It is never part of a URL.
  */
 
 const COMPARISONS = new Map([
@@ -140,11 +141,12 @@ function condition(column, filter) {
  * @param {Table} table
  * @param {Selection} selection
  */
-export function fromWhere(table, { filters }) {
+export function fromWhere(table, { filters, descending, after }) {
   const conditions = filters.map((filter) => {
     if (filter.column !== undefined) return condition(findColumn(table, filter.column), filter);
     return `(${table.columns.map((column) => condition(column, filter)).join(" OR ")})`;
   });
+  if (after !== undefined) conditions.push(`${table.rowid} ${descending ? "<" : ">"} ${after}`);
   const where = conditions.length === 0 ? "" : `\nWHERE ${conditions.join("\n  AND ")}`;
   return `FROM ${quoteName(table.name)}${where}`;
 }
