@@ -34,6 +34,12 @@ pub trait Host {
         false
     }
 
+    /// Whether REINDEX may change an index whose expression has another result now.
+    #[doc(hidden)]
+    fn repairs_indexes(&self) -> bool {
+        true
+    }
+
     /// Called before a statement that visits every row of the table.
     fn begin_scan(&mut self, _statement: &Statement<'_>) {}
 
@@ -173,7 +179,7 @@ impl Alteration<'_> {
         }
         let converts = old.needs_conversion(&new);
         if converts && self.table.schema == "main" && self.host.verifies_indexes() {
-            Rebuild::Reindex(Some(self.table.name.clone())).check(sqlite, self.host)?;
+            Rebuild::Conversion(self.table.name.clone()).check(sqlite, self.host)?;
         }
         let name = quote(&old.column.name);
         let (before, after) = (&old.column, &new.column);

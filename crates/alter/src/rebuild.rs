@@ -5,6 +5,10 @@
 //! application misses rows and accepts duplicates. The only evidence is the index itself, so it is
 //! verified against its table first.
 //!
+//! An index on an expression also differs if another version of SQLite wrote it, and REINDEX is the
+//! remedy for that. REINDEX therefore verifies only the indexes that use a definition which
+//! applications commonly replace, and rebuilds a computed index that it names in any case.
+//!
 //! In statement mode, these checks and their messages are part of the execution rules.
 
 use crate::layout::text;
@@ -17,7 +21,10 @@ use std::collections::BTreeSet;
 pub const REJECTION: &str = "can't rebuild index";
 
 /// Number of findings after which SQLite stops the integrity check of one table.
-const FINDINGS_MAX: usize = 100;
+pub(crate) const FINDINGS_MAX: usize = 100;
+
+/// The functions that applications replace in order to support Unicode, as ICU does.
+const COMMONLY_REPLACED: [&str; 4] = ["glob", "like", "lower", "upper"];
 
 /// An operation that rebuilds indexes of the main database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +34,8 @@ pub enum Rebuild {
     Vacuum,
     /// REINDEX of everything, or of the index, table or collation with this name.
     Reindex(Option<String>),
+    /// ALTER COLUMN, which converts the values of this table. Nobody has asked it for a repair.
+    Conversion(String),
 }
 
 impl Rebuild {
@@ -60,9 +69,12 @@ impl Rebuild {
             "it doesn't match the node's collations and functions, so an application may define \
              them differently",
         );
+        let remedy = match index.is_computed && host.repairs_indexes() {
+            true => format!("first run {}", index.repair()),
+            false => "drop the index and create it again".to_owned(),
+        };
         Err(rejection(format!(
-            "{REJECTION} {} of table {}: {reason}; do this in the application, or drop the index \
-             and create it again",
+            "{REJECTION} {} of table {}: {reason}; do this in the application, or {remedy}",
             index.name, index.table
         )))
     }
@@ -78,7 +90,16 @@ impl Rebuild {
         host: &mut dyn Host,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<Vec<Mismatch>> {
-        let (mut indexes, built_ins) = (Index::all(sqlite)?, built_in_functions(sqlite)?);
+        let (mut indexes, mut built_ins) = (Index::all(sqlite)?, built_in_functions(sqlite)?);
+        if let Self::Reindex(name) = self
+            && host.repairs_indexes()
+        {
+            built_ins.retain(|function| COMMONLY_REPLACED.contains(&function.as_str()));
+            let name = name.as_deref();
+            let is_named =
+                |index: &Index| name.is_some_and(|it| it.eq_ignore_ascii_case(&index.name));
+            indexes.retain(|index| !(index.is_computed && is_named(index)));
+        }
         indexes.retain(|index| is_selected(&index.table) && self.endangers(index, &built_ins));
         let mut found = Vec::new();
         for indexes in indexes.chunk_by(|one, next| one.table == next.table) {
@@ -104,10 +125,12 @@ impl Rebuild {
     }
 
     fn endangers(&self, index: &Index, built_ins: &BTreeSet<String>) -> bool {
-        let Self::Reindex(name) = self else {
-            return index.is_collated();
+        let name = match self {
+            Self::Vacuum => return index.is_collated(),
+            Self::Reindex(name) => name.as_ref(),
+            Self::Conversion(table) => Some(table),
         };
-        let is_named = name.as_ref().is_none_or(|name| {
+        let is_named = name.is_none_or(|name| {
             let mut names = [&index.name, &index.table]
                 .into_iter()
                 .chain(&index.collations);
@@ -185,6 +208,12 @@ impl Index {
             })
         });
         all?.collect()
+    }
+
+    /// Returns the statement that rebuilds exactly this index.
+    #[must_use]
+    pub fn repair(&self) -> String {
+        format!("REINDEX main.{}", quote(&self.name))
     }
 
     /// Whether a column has a collation other than BINARY.

@@ -72,6 +72,7 @@ mod rules;
 mod schema;
 mod settings;
 mod shadow_tables;
+mod stale_index;
 mod step;
 mod text;
 mod vacuum;

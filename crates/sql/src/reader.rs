@@ -18,6 +18,7 @@ use crate::panics::catch_panic;
 use crate::pragma::{self, PragmaAction, Role};
 use crate::result_memory::ResultReservation;
 use crate::schema;
+use crate::stale_index;
 use crate::step::{self, Arguments, Exceeded, ResultBudget, StepError};
 use crate::text;
 use crate::{
@@ -584,7 +585,7 @@ impl Reader {
             extensions::check_hidden_errors(&self.connection, &self.guard)?;
         }
         let outcome = ran.map_err(|error| match error {
-            StepError::Sqlite(error) => self.classify(error),
+            StepError::Sqlite(error) => self.classify_step(error),
             StepError::Exceeded(Exceeded::Rows) => result_too_large("rows", limits.rows_max),
             StepError::Exceeded(Exceeded::Bytes) => match limits.result_bytes_max() {
                 max if max < limits.bytes_max => {
@@ -602,6 +603,17 @@ impl Reader {
             outcome,
             self.deadline.clock.now().since(began),
         )))
+    }
+
+    fn classify_step(&self, error: rusqlite::Error) -> Halt {
+        match self.classify(error) {
+            Halt::Failed(failure) => match stale_index::explain(self.connection.sqlite(), &failure)
+            {
+                Ok(explained) => explained.map_or(Halt::Failed(failure), Halt::Rejected),
+                Err(error) => self.classify(error),
+            },
+            rejected => rejected,
+        }
     }
 
     fn classify(&self, error: rusqlite::Error) -> Halt {

@@ -8,13 +8,14 @@
 //! The replication layer must check whether the other nodes got the same result
 //! ([`Writer::take_internal_error`]).
 //!
-//! A schema that can't be opened ends a request in the same way. It has the same effect on every
-//! node, so its error names the cause, and needs no such check.
+//! A schema that can't be opened ends a request in the same way, and so does a stale index, after
+//! which SQLite may not have undone the statement. They have the same effect on every node, so
+//! their errors name the cause, and need no such check.
 
 use super::{Writer, WriterState};
 use crate::panics::catch_panic;
 use crate::reply::INTERNAL_ERROR;
-use crate::{SqlError, SqlFailure, schema};
+use crate::{SqlError, SqlFailure, schema, stale_index};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
@@ -62,11 +63,32 @@ impl Writer {
         if let SqlFailure::Schema { .. } = failure {
             return Ok(schema::request_error(failure, self.state.rules));
         }
+        if let Some(error) = self.explain_stale_index(failure)? {
+            return Ok(error);
+        }
         self.internal_error = Some(failure.to_string());
         Ok(SqlError {
             code: ffi::SQLITE_INTERNAL,
             message: INTERNAL_ERROR.to_owned(),
         })
+    }
+
+    fn explain_stale_index(
+        &mut self,
+        failure: &SqlFailure,
+    ) -> Result<Option<SqlError>, SqlFailure> {
+        if !self.state.repairs_indexes() {
+            return Ok(None);
+        }
+        let explained = self.catch_panic(|state, connection| {
+            stale_index::explain(connection.sqlite(), failure)
+                .map_err(|error| state.local_failure(connection, error))
+        });
+        match explained {
+            // The caller reports the first internal error.
+            Err(second) if self.is_internal_error(&second) => Ok(None),
+            explained => explained,
+        }
     }
 
     /// Replaces the connection with a new connection, and keeps the entry's remaining limits.

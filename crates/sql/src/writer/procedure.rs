@@ -21,6 +21,7 @@ pub(super) struct Limits<'a> {
     budget: &'a mut Budget,
     within_budget: bool,
     verifies_indexes: bool,
+    repairs_indexes: bool,
 }
 
 impl Host for Limits<'_> {
@@ -37,6 +38,10 @@ impl Host for Limits<'_> {
 
     fn verifies_indexes(&self) -> bool {
         self.verifies_indexes
+    }
+
+    fn repairs_indexes(&self) -> bool {
+        self.repairs_indexes
     }
 
     fn begin_scan(&mut self, statement: &Statement<'_>) {
@@ -95,6 +100,10 @@ impl WriterState {
         !self.replayed || self.rules >= Rules::V8
     }
 
+    pub(super) fn repairs_indexes(&self) -> bool {
+        !self.replayed || self.rules >= Rules::V11
+    }
+
     /// Rejects a VACUUM or REINDEX that would break an index for an application.
     pub(super) fn check_rebuild(
         &mut self,
@@ -141,6 +150,7 @@ impl WriterState {
         self.within_memory(connection, |state| {
             let mut limits = Limits {
                 verifies_indexes: state.verifies_indexes(),
+                repairs_indexes: state.repairs_indexes(),
                 guard: &state.guard,
                 budget: &mut state.budget,
                 within_budget: true,

@@ -24,6 +24,7 @@ mod rejections;
 mod schemas;
 mod sessions;
 mod shared;
+mod stale_indexes;
 mod statistics;
 mod text_bytes;
 mod timeout;
