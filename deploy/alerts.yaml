@@ -87,6 +87,10 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} has an invalid certificate or users file; see /status"
+      - alert: SqlrepStaleIndex
+        expr: sqlrep_problem{kind="stale_index"} == 1
+        annotations:
+          summary: "{{ $labels.instance }} has found an index that needs a REINDEX; see /status"
       - alert: SqlrepExtensionsDiffer
         expr: sqlrep_problem{kind="extensions_differ"} == 1
         for: 15m

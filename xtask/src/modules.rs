@@ -177,6 +177,7 @@ const NODE: Layout = Layout {
         ("changes", 4),
         ("extensions", 4),
         ("mirror", 4),
+        ("stale_indexes", 4),
         ("session", 5),
         ("files", 5),
         ("cluster", 5),

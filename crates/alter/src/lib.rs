@@ -31,6 +31,8 @@ mod layout;
 #[doc(hidden)]
 pub mod rebuild;
 mod schema;
+#[doc(hidden)]
+pub mod stale;
 mod syntax;
 
 pub use apply::Host;

@@ -59,6 +59,7 @@ mod requests;
 mod service;
 mod session;
 mod settings;
+mod stale_indexes;
 mod storage;
 mod tasks;
 mod timeouts;

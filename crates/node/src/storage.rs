@@ -2,10 +2,13 @@
 
 use crate::Mode;
 use crate::settings::SharedSettings;
+use sqlrep_core::DatabaseId;
 use sqlrep_env::Env;
 use sqlrep_replica::{LocalReader, Replica};
 use sqlrep_store::Store;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// This node's copy of the database, and the settings that apply to it.
 #[derive(Clone)]
@@ -13,6 +16,9 @@ pub(crate) struct Storage {
     pub(crate) replica: Arc<Replica>,
     pub(crate) mode: Mode,
     pub(crate) settings: SharedSettings,
+    /// The databases into which this node has loaded a file, until their indexes are due for a
+    /// check. All databases share it.
+    pub(crate) loaded: watch::Sender<BTreeSet<DatabaseId>>,
 }
 
 impl Storage {
@@ -28,6 +34,17 @@ impl Storage {
     pub(crate) fn data_checksum(&self) -> Option<u64> {
         let end = self.store().committed();
         (end.pages.0 > 0).then_some(end.checksum.0)
+    }
+
+    /// Records that a database has new contents, which another SQLite may have written.
+    pub(crate) fn note_load(&self, id: DatabaseId) {
+        let is_watched = !self.loaded.is_closed();
+        self.loaded
+            .send_if_modified(|ids| is_watched && ids.insert(id));
+    }
+
+    pub(crate) fn take_loaded(&self) -> BTreeSet<DatabaseId> {
+        self.loaded.send_replace(BTreeSet::new())
     }
 
     /// Returns a reader that runs queries on the caller's thread.

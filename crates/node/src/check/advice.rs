@@ -9,6 +9,10 @@ const RESTORE: &str = "\
     if this is the only copy of the data, copy the directory first, then load the newest backup \
     into a new cluster";
 
+const REINDEX: &str = "\
+    start the node and run REINDEX on each index that is named above; another version of SQLite, \
+    or an application's own functions, may have computed it";
+
 impl Report {
     /// Returns the recommended actions in order, without duplicates. The list is empty if the node
     /// can simply be started.
@@ -39,8 +43,22 @@ fn of_part(part: &Part) -> &'static [&'static str] {
             "start the node while the other nodes are running; it will fetch the leader's \
                  state",
         ],
+        // Every node has the same index, so replacing this one wouldn't help.
+        (Verdict::Damaged, None) if part.part == "integrity" && is_about_entries(&part.text) => {
+            &[REINDEX]
+        }
         (Verdict::Damaged, None) => &[REPLACE, RESTORE],
     }
+}
+
+/// Whether a line of `PRAGMA integrity_check` says that an index doesn't match its table.
+fn is_about_entries(finding: &str) -> bool {
+    let parts = [
+        " missing from index ",
+        "wrong # of entries in index ",
+        " stores an imprecise floating-point value ",
+    ];
+    parts.iter().any(|part| finding.contains(part))
 }
 
 #[cfg(test)]
@@ -71,5 +89,10 @@ mod tests {
             (actions.len(), actions[0], actions[1]),
             (3, REPLACE, RESTORE)
         );
+        let stale = Part {
+            text: "row 1 missing from index i".to_owned(),
+            ..part("integrity", Verdict::Damaged, None)
+        };
+        assert_eq!(advice(vec![stale]), [REINDEX]);
     }
 }

@@ -20,12 +20,16 @@ const MARK: &str = "left";
 /// The empty file that marks an open request for initial data.
 pub(crate) const REQUEST_FILE: &str = "initial-data";
 
+/// The file that records the progress of the check for stale indexes.
+pub(crate) const CHECKED_INDEXES: &str = "checked-indexes";
+
 /// All files and directories of a node, except its lock file and the `rejoin` file.
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     "identity",
     "identity.new",
     "applying",
     "passed-over",
+    CHECKED_INDEXES,
     REQUEST_FILE,
     SUPERSEDED,
 ];

@@ -29,7 +29,7 @@ use crate::requests::{InitialDataGate, Writes};
 use crate::storage::Storage;
 use flate2::read::MultiGzDecoder;
 use futures_util::future::BoxFuture;
-use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
+use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
@@ -119,7 +119,7 @@ impl Loads {
     ) -> Result<(Loaded, Counters), FileError> {
         self.gate.admit_load(WRITE_WAIT_MAX).await?;
         let loaded = Box::pin(self.load_upload(file, options, None)).await?;
-        log_missing_parts(&self.peers.member, &self.storage.replica, loaded.0.index).await;
+        self.inspect(loaded.0.index).await;
         Ok(loaded)
     }
 
@@ -134,8 +134,14 @@ impl Loads {
             ..LoadOptions::default()
         };
         let (loaded, _) = Box::pin(self.load_upload(file, options, Some(announce))).await?;
-        log_missing_parts(&self.peers.member, &self.storage.replica, loaded.index).await;
+        self.inspect(loaded.index).await;
         Ok(())
+    }
+
+    /// Looks for what doesn't work in the database that was loaded at `index`.
+    async fn inspect(&self, index: LogIndex) {
+        self.storage.note_load(self.peers.member.binding().id);
+        log_missing_parts(&self.peers.member, &self.storage.replica, index).await;
     }
 
     async fn load_upload(

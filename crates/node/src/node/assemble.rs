@@ -26,6 +26,7 @@ use sqlrep_env::MemoryBudget;
 use sqlrep_replica::{ReaderOptions, Readers};
 use sqlrep_service::monitor::ProblemKind;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// `own` has the addresses at which other nodes and clients reach this node.
 pub(super) fn node_service(
@@ -44,6 +45,7 @@ pub(super) fn node_service(
         replica: opened.replica.clone(),
         mode: opened.identity.mode,
         settings: opened.shared_settings.clone(),
+        loaded: watch::Sender::default(),
     };
     let was_member = opened.identity.cluster.0 != 0;
     let gate = Arc::new(InitialDataGate::new(

@@ -12,7 +12,10 @@ use crate::mount::PagesStop;
 use crate::peer::{Authorizer, Peers, rules};
 use crate::recovery::peers;
 use crate::service::{NodeService, PeerHandler};
-use crate::{JoinState, Net, NodeError, NodeOptions, extensions, initial_data, mirror, rendezvous};
+use crate::{
+    JoinState, Net, NodeError, NodeOptions, extensions, initial_data, mirror, rendezvous,
+    stale_indexes,
+};
 use futures_util::future::BoxFuture;
 use sqlrep_core::{
     BootstrapPlan, Genesis, LogStore, PanicAlarm, Parts, Peer, PeerService, Transport,
@@ -206,6 +209,10 @@ fn run(
     spawn(Box::pin(service.roles.clone().run()));
     spawn(Box::pin(service.named_services.clone().close_unbound()));
     spawn(Box::pin(service.named_services.clone().purge_expired()));
+    // A simulation has one SQLite, and its injected faults must not be spent on this task.
+    if options.surroundings.is_none() {
+        spawn(check_indexes(&service));
+    }
     spawn(Box::pin(extras.feed.clone().run()));
     spawn(Box::pin(extensions::follow(
         peers.clone(),
@@ -260,6 +267,19 @@ fn run(
         left: AtomicBool::new(false),
         forms_alone: options.forms_alone(),
     }
+}
+
+fn check_indexes(service: &NodeService) -> BoxFuture<'static, ()> {
+    let report = Arc::new(stale_indexes::Report::default());
+    let checker = stale_indexes::Checker::new(
+        service.peers.clone(),
+        service.database.storage.clone(),
+        service.info.disk.clone(),
+        service.info.engine.fingerprint,
+        report.clone(),
+    );
+    service.problems.watch(Box::new(move || report.problems()));
+    Box::pin(checker.run())
 }
 
 fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> Result<BootstrapPlan, NodeError> {

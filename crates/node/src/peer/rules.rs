@@ -163,6 +163,14 @@ impl Peers {
         .await;
     }
 
+    /// Contacts the other members, and returns whether one is known to have an earlier SQLite.
+    pub(crate) async fn has_earlier_sqlite(&self) -> bool {
+        let others = self.members_where(|_| true).into_iter();
+        let all = join_all(others.map(|node| self.rules_of_member(node, CONTACT_MAX))).await;
+        let first = Rules::default().first_of_sqlite();
+        all.into_iter().flatten().any(|rules| rules < first)
+    }
+
     /// Returns the other members whose last handshake satisfies `test`.
     fn members_where(&self, test: fn(Option<Capabilities>) -> bool) -> Vec<NodeId> {
         let Some(tcp) = &self.tcp else {

@@ -132,6 +132,7 @@ impl NamedServices {
         }
         let loaded = target.loads.replicator.replicate(chunks, Some(found)).await;
         loaded.map_err(DatabaseError::Copy)?;
+        target.storage.note_load(id);
         Ok(Imported { id, checksum })
     }
 
@@ -149,10 +150,13 @@ impl NamedServices {
         chunks: DatabaseChunks,
     ) -> Result<Binding, DatabaseError> {
         let small = chunks.file_up_to(FILE_BYTES_MAX);
-        match small.map_err(|error| DatabaseError::Copy(FileError::Failed(error.to_string())))? {
-            Some(file) => self.create(row, Contents::File(file)).await,
-            None => self.create_by_load(row, chunks).await,
-        }
+        let small = small.map_err(|error| FileError::Failed(error.to_string()));
+        let created = match small.map_err(DatabaseError::Copy)? {
+            Some(file) => self.create(row, Contents::File(file)).await?,
+            None => self.create_by_load(row, chunks).await?,
+        };
+        self.default.storage.note_load(created.id);
+        Ok(created)
     }
 
     /// Loads `chunks` into a database that counts as deleted until it is complete. If this node

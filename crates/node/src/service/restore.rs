@@ -214,6 +214,7 @@ impl NamedServices {
                 .replicator
                 .replicate(file.into_chunks(), Some(base))
                 .await?;
+            target.storage.note_load(listed.id);
         } else if !self.has_state_of(listed) {
             let what =
                 "an earlier attempt restored a newer state; start with empty data directories";

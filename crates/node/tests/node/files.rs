@@ -2,6 +2,7 @@
 
 mod application;
 mod schemas;
+mod stale_indexes;
 
 use crate::SEGMENT_BYTES;
 use async_trait::async_trait;

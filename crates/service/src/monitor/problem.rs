@@ -47,6 +47,7 @@ kinds! {
     TwoVoters = "two_voters",
     CertificateExpiring = "certificate_expiring",
     ReloadFailing = "reload_failing",
+    StaleIndex = "stale_index",
     ExtensionsDiffer = "extensions_differ",
     UsersDiffer = "users_differ",
     BackupKeysDiffer = "backup_keys_differ",

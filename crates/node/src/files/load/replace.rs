@@ -5,7 +5,6 @@ use super::{Loads, Replacement, Upload, WRITE_BYTES, Worker};
 use crate::WRITE_WAIT_MAX;
 use crate::files::backup::empty_database;
 use crate::files::failed;
-use crate::files::missing::log_missing_parts;
 use sqlrep_core::LogIndex;
 use sqlrep_replica::DatabaseChunks;
 use sqlrep_service::FileError;
@@ -93,7 +92,7 @@ impl Replacer<'_> {
         let loads = self.loads;
         loads.check_size(&ready.chunks)?;
         let entry = Box::pin(loads.replicator.replicate(ready.chunks, base)).await?;
-        log_missing_parts(&loads.peers.member, &loads.storage.replica, entry.index).await;
+        loads.inspect(entry.index).await;
         Ok(entry.index)
     }
 }

@@ -72,7 +72,7 @@ impl Fixture {
         assert_eq!(contents(&backup), contents(file));
     }
 
-    async fn run(&self, sql: &str) -> Result<(), String> {
+    pub(super) async fn run(&self, sql: &str) -> Result<(), String> {
         let response = self.node.execute(Request::execute(sql)).await;
         match response.unwrap().reply.outcomes.pop() {
             Some(Outcome::Failed(error)) => Err(error.message),
@@ -81,7 +81,7 @@ impl Fixture {
     }
 
     /// Replaces the database with its own dump.
-    async fn reload_dump(&self) -> Result<Loaded, FileError> {
+    pub(super) async fn reload_dump(&self) -> Result<Loaded, FileError> {
         let dump = self.backup(BackupFormat::Sql, false).await;
         self.load(self.file("VACUUM")).await.unwrap();
         self.load(dump).await
