@@ -13,15 +13,22 @@
 //! | `vector_arguments` | the arguments and failures of those modules' methods |
 //! | `vector_search` | correcting a search before sqlite-vec runs it |
 //! | `vector_filters` | comparing metadata in a search as a scan does |
+//! | `vector_keys` | rejecting a list of keys that a search would misread |
+//! | `vector_conditions` | rejecting a condition that SQLite would apply after a search |
+//! | `running_text`, `query_text` | finding and parsing the SQL that contains a search |
 
 mod library;
+mod query_text;
 mod regexp;
+mod running_text;
 #[cfg(test)]
 mod tests;
 mod vector_arguments;
+mod vector_conditions;
 mod vector_filters;
 mod vector_functions;
 mod vector_input;
+mod vector_keys;
 mod vector_search;
 mod vector_tables;
 

@@ -335,6 +335,164 @@ fn a_filter_that_a_search_cannot_apply_is_rejected_and_works_in_a_subquery() {
         assert!(error.contains(cause), "{filter}: {error}");
         assert_rows_of_a_scan(&sqlite, &format!("id IN (SELECT id FROM v WHERE {filter})"));
     }
-    let found = search_with(&sqlite, "id IN (5, 6, 7) AND at != 'a' COLLATE NOCASE", 3);
-    assert_eq!(found.unwrap(), "7");
+}
+
+#[test]
+fn a_condition_that_would_apply_after_the_search_is_rejected_and_works_in_a_subquery() {
+    let sqlite = with_metadata();
+    for filter in [
+        "flag",
+        "NOT flag",
+        "v.\"FLAG\" IS TRUE",
+        "(n > 0 AND (main.v.flag))",
+        "n NOT IN (3, 0)",
+        "n NOT BETWEEN 0 AND 3",
+        "n % 2 = 0",
+        "+n = 4",
+        "n = 4 = 0",
+        "n < x",
+        "n = 4 OR at = 'a'",
+        "n = 4 OR n > 6",
+        "n = 4 OR 1",
+        "n IN (4, 7) IS NOT TRUE",
+        "CASE WHEN 1 AND 1 THEN n END = 4",
+        "lower(at) = 'a'",
+        "at NOT LIKE '2024%'",
+        "at != 'a' COLLATE NOCASE",
+        "at COLLATE NOCASE <> 'a'",
+        "shard != ('A' COLLATE NOCASE)",
+        "shard LIKE 'b%'",
+        "length(note) > 0",
+        "EXISTS (SELECT 1 WHERE v.n = 4)",
+    ] {
+        let found = search_with(&sqlite, &format!("({filter})"), 3);
+        assert!(
+            found.as_ref().is_err_and(|it| it.contains("IN (SELECT")),
+            "{filter}: {found:?}"
+        );
+        assert_rows_of_a_scan(&sqlite, &format!("id IN (SELECT id FROM v WHERE {filter})"));
+    }
+}
+
+#[test]
+fn such_a_condition_is_found_wherever_the_search_is() {
+    let sqlite = with_metadata();
+    let setup = "CREATE TABLE q AS SELECT 1 AS id, '[0]' AS e, 'a' AS name;
+        CREATE VIEW near AS SELECT id FROM v WHERE e MATCH '[0]' AND k = 2 AND flag;
+        CREATE VIEW nested AS SELECT * FROM near";
+    sqlite.execute_batch(setup).unwrap();
+    for sql in [
+        "SELECT id FROM v WHERE flag AND (k = 2 AND e MATCH '[0]') ORDER BY distance",
+        "SELECT w.id FROM main.v w WHERE w.e MATCH '[0]' AND k = 2 AND w.flag",
+        "SELECT id, lower(at) AS low FROM v WHERE e MATCH '[0]' AND k = 2 AND low = 'a'",
+        "SELECT v.id FROM q JOIN v ON v.e MATCH q.e AND k = 2 WHERE lower(at) = q.name",
+        "SELECT v.id FROM q LEFT JOIN v ON v.e MATCH q.e AND k = 2 AND flag",
+        "SELECT v.id FROM v JOIN q ON q.id = v.id AND flag WHERE v.e MATCH '[0]' AND k = 2",
+        "SELECT (SELECT id FROM v WHERE e MATCH q.e AND k = 1 AND lower(at) = q.name) FROM q",
+        "WITH c AS (SELECT id FROM v WHERE e MATCH '[0]' AND k = 2 AND flag) SELECT * FROM c",
+        "SELECT 1 UNION ALL SELECT id FROM v WHERE e MATCH '[0]' AND k = 2 AND flag",
+        "SELECT * FROM nested",
+        "DELETE FROM v WHERE e MATCH '[0]' AND k = 2 AND flag",
+        "UPDATE v SET n = 1 WHERE e MATCH '[0]' AND k = 2 AND flag",
+    ] {
+        let found = outcome(&sqlite, sql);
+        assert!(
+            found.as_ref().is_err_and(|it| it.contains("IN (SELECT")),
+            "{sql}: {found:?}"
+        );
+    }
+}
+
+#[test]
+fn every_form_of_a_comparison_is_applied_by_the_search() {
+    let sqlite = with_metadata();
+    for filter in [
+        "4 <= n",
+        "(n) == (2 + 2)",
+        "main.v.\"n\" <> 1 + 2",
+        "n > 1 << 1",
+        "n = '[4]' ->> 0",
+        "n = CASE WHEN 1 = 1 AND 2 THEN 4 END",
+        "n = (SELECT max(n) FROM v WHERE v.flag AND n % 2 = 1)",
+        "n IN (SELECT w.n FROM v AS w WHERE NOT flag)",
+        "(n = 4 OR n = -4 OR 7 = n)",
+        "(n BETWEEN 1 AND 2 AND flag = true)",
+        "at != '2024-03-01 10:00' COLLATE BINARY",
+        "at = 'a' /* AND flag */ AND 'flag' != ''",
+        "at = CAST(x'61' AS text)",
+    ] {
+        assert_rows_of_a_scan(&sqlite, filter);
+    }
+}
+
+#[test]
+fn joins_and_filters_around_a_search_apply_to_its_result() {
+    let sqlite = with_metadata();
+    let setup = "CREATE TABLE d (id INTEGER PRIMARY KEY, flag, size);
+        INSERT INTO d VALUES (1, 0, 3), (2, 1, 9), (3, 1, 3);
+        CREATE VIEW unused AS SELECT id FROM v WHERE e MATCH '[0]' AND k = 2 AND flag";
+    sqlite.execute_batch(setup).unwrap();
+    for (sql, expected) in [
+        ("SELECT abs(n) + flag AS unused FROM v WHERE NEAR", "4,0,4"),
+        ("SELECT id FROM v WHERE NEAR AND distance * 2 < 5", "1,2"),
+        ("SELECT id FROM v WHERE NEAR AND distance > 1", "2,3,4"),
+        ("SELECT n + 1 AS n FROM v WHERE NEAR AND n = 4", "5"),
+        (
+            "SELECT id FROM (SELECT * FROM v WHERE NEAR) WHERE flag",
+            "1,3",
+        ),
+        (
+            "WITH c AS (SELECT * FROM v WHERE NEAR) SELECT id FROM c WHERE n % 2 = 0",
+            "2",
+        ),
+        (
+            "SELECT v.id FROM v JOIN d ON d.id = v.id WHERE NEAR AND d.flag",
+            "2,3",
+        ),
+        (
+            "SELECT v.id FROM v, d WHERE NEAR AND d.id = v.id AND d.size = abs(v.n)",
+            "1,3",
+        ),
+        (
+            "SELECT v.id FROM v LEFT JOIN d ON d.id = v.id AND v.flag WHERE NEAR",
+            "1,2,3",
+        ),
+        (
+            "SELECT id FROM v WHERE NEAR UNION ALL SELECT id FROM v WHERE n % 7 = 0 AND x = 3.5",
+            "1,2,3,11",
+        ),
+        ("SELECT sum(flag) FROM v WHERE NEAR HAVING sum(flag)", "2"),
+    ] {
+        let sql = sql.replace("NEAR", "e MATCH '[0]' AND k = 3");
+        assert_eq!(keys(&sqlite, &sql).as_deref(), Ok(expected), "{sql}");
+    }
+}
+
+#[test]
+fn a_list_of_integer_keys_selects_the_rows_of_a_scan_or_is_rejected() {
+    let sqlite = guarded();
+    let setup = "CREATE VIRTUAL TABLE v USING vec0(id integer primary key, e float[1]);
+        INSERT INTO v VALUES (0, '[1]'), (2, '[2]'), (3, '[3]'), (5, '[4]'), (6, '[5]'),
+            (3000000000, '[6]'), (3000000001, '[7]'), (4294967301, '[8]')";
+    sqlite.execute_batch(setup).unwrap();
+    for (list, cause) in [
+        ("5, 6", "32 bits"),
+        ("2, 3, 1500000000, 3000000000, 3000000001", "32 bits"),
+        ("NULL, 3", "integer"),
+        ("'abc', 3", "integer"),
+        ("2.5, 3", "integer"),
+    ] {
+        let found = search_with(&sqlite, &format!("id IN ({list})"), 9);
+        let is_rejected = found.as_ref().is_err_and(|it| it.contains(cause));
+        assert!(is_rejected, "{list}: {found:?}");
+    }
+    for list in ["2, 6", "3000000000, 3000000001", "2, 3.0, 4.5", "NULL, 0"] {
+        assert_rows_of_a_scan(&sqlite, &format!("id IN ({list})"));
+    }
+}
+
+#[test]
+fn no_distance_compares_with_null() {
+    let found = search_with(&with_metadata(), "distance > NULL", 3);
+    assert_eq!(found.as_deref(), Ok(""));
 }

@@ -14,6 +14,16 @@ pub(super) enum Failure {
     Rejected(String),
 }
 
+impl From<rusqlite::Error> for Failure {
+    /// Converts the failure of a guard's own query.
+    fn from(error: rusqlite::Error) -> Self {
+        Self::Library(match error {
+            rusqlite::Error::SqliteFailure(error, _) => error.extended_code.get(),
+            _ => ffi::SQLITE_ERROR,
+        })
+    }
+}
+
 /// # Safety
 ///
 /// `first` points to `count` elements that outlive `'a`, unless `count` is zero.
@@ -46,7 +56,8 @@ impl Argument {
         (kind == ffi::SQLITE_INTEGER || is_whole).then_some(integer)
     }
 
-    fn integer(self) -> i64 {
+    /// Casts the value to an integer.
+    pub(super) fn integer(self) -> i64 {
         // SAFETY: the value is valid while the method runs.
         unsafe { ffi::sqlite3_value_int64(self.0) }
     }

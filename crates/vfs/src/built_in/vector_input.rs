@@ -2,6 +2,7 @@
 //! replicated state, and must never be reworded.
 
 use rusqlite::types::ValueRef;
+use std::collections::BTreeMap;
 
 /// Maximum size of a vector, as a BLOB or as text. It bounds the work and memory of one call.
 const VECTOR_BYTES_MAX: usize = 1 << 20;
@@ -69,6 +70,18 @@ pub(super) struct Columns {
     pub(super) vectors: Vec<VectorColumn>,
     pub(super) metadata: Vec<MetadataType>,
     pub(super) has_text_key: bool,
+    /// All columns by their names in lower case, including the hidden ones.
+    pub(super) roles: BTreeMap<String, Role>,
+}
+
+/// The role of a column in the conditions of a search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Vector,
+    /// A metadata column, a partition key or an auxiliary column.
+    Metadata,
+    /// The key, the distance or `k`.
+    Other,
 }
 
 /// The type of a column on which a search can filter.
@@ -101,6 +114,8 @@ pub(super) struct VectorColumn {
 pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
     let invalid = |reason: &str| Err(format!("vec0 constructor error: {reason}"));
     let (mut columns, mut position) = (Columns::default(), 0);
+    let hidden = ["rowid", "distance", "k"].map(|name| (name.to_owned(), Role::Other));
+    columns.roles.extend(hidden);
     for argument in arguments {
         // The parser reads an uninitialized token if it can't scan the first token.
         if !argument.starts_with(|first: char| first.is_ascii_alphabetic() || first == '+') {
@@ -121,6 +136,7 @@ pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
             let word = words.get(at).map(|word| word.to_ascii_lowercase());
             word.is_some_and(|word| keyword.starts_with(&word))
         };
+        let name = words.first().unwrap_or(&"").to_ascii_lowercase();
         if argument.contains('[') {
             if position >= VECTOR_POSITIONS {
                 return invalid(&format!(
@@ -133,8 +149,10 @@ pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
                 position,
                 has_floats: kind.starts_with("float") || kind.starts_with("f32"),
             });
+            columns.roles.insert(name.clone(), Role::Vector);
         } else if is(2, "primary") && !is(2, "partition") && is(3, "key") {
             columns.has_text_key = is(1, "text");
+            columns.roles.insert(name, Role::Other);
             continue;
         } else if is(0, "chunk_size") && argument.contains('=') {
             continue;
@@ -142,6 +160,7 @@ pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
             let found = METADATA_TYPES.iter().find(|(name, _)| is(1, name));
             columns.metadata.extend(found.map(|(_, kind)| *kind));
         }
+        columns.roles.entry(name).or_insert(Role::Metadata);
         position += 1;
     }
     Ok(columns)

@@ -17,7 +17,8 @@ type Step = [u8; 4];
 
 const METADATA: u8 = b'&';
 const PARTITION: u8 = b']';
-const DISTANCE_GREATER: Step = *b"*a__";
+const DISTANCE: u8 = b'*';
+const DISTANCE_GREATER: Step = [DISTANCE, b'a', b'_', b'_'];
 
 /// sqlite-vec's message if a filter fails.
 const FILTER_FAILED: &CStr = c"Could not filter metadata fields";
@@ -119,6 +120,10 @@ impl Search {
         step: Step,
         argument: Argument,
     ) -> Result<Filter, Failure> {
+        // sqlite-vec would take NULL for zero.
+        if step[0] == DISTANCE && argument.kind() == ffi::SQLITE_NULL {
+            return Ok(Filter::NoRows);
+        }
         let [METADATA, position, operator, _] = step else {
             return Ok(Filter::Unchanged);
         };

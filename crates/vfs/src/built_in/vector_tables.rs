@@ -11,19 +11,25 @@
 //! | loses its shadow tables in ALTER TABLE RENAME | the statement is rejected |
 //! | may rank a row without a distance first | the search gets a constraint on the distance |
 //! | compares metadata unlike SQLite | the filter is rewritten or rejected |
+//! | doesn't learn of other conditions on metadata | the search is rejected |
 //! | takes NULL or any text for an integer key | the lookup returns no rows |
 //! | ignores an UPDATE of an integer key | the statement is rejected |
 //! | finds nothing if an IN list of text keys has a missing key | the search is rejected |
+//! | confuses distant keys in an IN list of integer keys | the search is rejected |
 //!
 //! All `x_` functions require the arguments that <https://sqlite.org/vtab.html> specifies.
 
 use super::library;
+use super::running_text::check_running_text;
 use super::vector_arguments::{Argument, Failure, array};
+use super::vector_conditions::{self, Searched};
 use super::vector_input::{Columns, check_finite, check_vector, parse_columns};
+use super::vector_keys::check_integer_keys;
 use super::vector_search::{SEARCH_PLAN, Search, check_plan};
 use crate::meter::with_overdraft;
 use rusqlite::ffi::{self, sqlite3_module, sqlite3_value, sqlite3_vtab, sqlite3_vtab_cursor};
 use rusqlite::{Connection, Error};
+use sqlrep_lexer::quote;
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr;
@@ -35,9 +41,6 @@ const LOOKUP_PLAN: &CStr = c"2!___";
 
 /// The arguments of `xUpdate` that precede the columns: the old key, the new rowid and the new key.
 const KEY_ARGUMENTS: usize = 3;
-
-/// The arguments of a constructor that precede the user's: the module, database and table names.
-const NAME_ARGUMENTS: usize = 3;
 
 // SAFETY: the fields are an integer and optional function pointers, for which zero is valid.
 const NO_METHODS: sqlite3_module = unsafe { std::mem::zeroed() };
@@ -86,6 +89,10 @@ struct Table {
     inner: *mut sqlite3_vtab,
     connection: *mut ffi::sqlite3,
     module: Registered,
+    /// The name of the table, in lower case.
+    name: String,
+    /// The qualified and quoted name of the shadow table that has the keys.
+    rowids: String,
     columns: Columns,
     /// Whether `xUpdate` is running. A foreign key on a shadow table could call it again.
     updating: Cell<bool>,
@@ -98,6 +105,8 @@ struct Cursor {
     base: sqlite3_vtab_cursor,
     /// sqlite-vec's cursor.
     inner: *mut sqlite3_vtab_cursor,
+    /// Whether the statement's text has passed its check. A join searches once for each row.
+    is_text_checked: Cell<bool>,
 }
 
 pub(super) fn install(
@@ -232,6 +241,22 @@ impl Table {
         unsafe { ffi::sqlite3_total_changes64(self.connection) }
     }
 
+    /// Returns a handle for the guards' own queries.
+    fn sqlite(&self) -> rusqlite::Result<Connection> {
+        // SAFETY: the connection outlives its tables, and this handle doesn't close it.
+        unsafe { Connection::from_handle(self.connection) }
+    }
+
+    fn check_conditions(&self) -> Result<(), Failure> {
+        let table = Searched {
+            name: &self.name,
+            columns: &self.columns.roles,
+        };
+        check_running_text(&self.sqlite()?, |sql, tokens| {
+            vector_conditions::check(table, sql, tokens)
+        })
+    }
+
     /// Rejects an IN list that contains both existing and missing keys. This moves `cursor`.
     fn check_keys(&self, cursor: *mut sqlite3_vtab_cursor, list: Argument) -> Result<(), Failure> {
         let (mut found, mut missing) = (false, false);
@@ -299,10 +324,14 @@ unsafe extern "C" fn x_construct<const CREATE: bool>(
     // SAFETY: this is the pointer that `install` passed to SQLite.
     let module = unsafe { &*data.cast::<Registered>() }.clone();
     // SAFETY: SQLite passes `count` strings.
-    let arguments = unsafe { array(values, count) }.iter().skip(NAME_ARGUMENTS);
+    let arguments = unsafe { array(values, count) }.iter();
     // SAFETY: the strings are NUL-terminated.
     let arguments = arguments.map(|one| unsafe { CStr::from_ptr(*one) }.to_string_lossy().into());
-    let columns = match parse_columns(&arguments.collect::<Vec<_>>()) {
+    let arguments: Vec<String> = arguments.collect();
+    let [_module, database, name, definitions @ ..] = &arguments[..] else {
+        return ffi::SQLITE_MISUSE;
+    };
+    let columns = match parse_columns(definitions) {
         Ok(columns) => columns,
         Err(reason) => {
             // SAFETY: `message` is valid for a write.
@@ -337,6 +366,8 @@ unsafe extern "C" fn x_construct<const CREATE: bool>(
             inner,
             connection,
             module,
+            name: name.to_ascii_lowercase(),
+            rowids: format!("{}.{}", quote(database), quote(&format!("{name}_rowids"))),
             columns,
             updating: Cell::new(false),
             unusable: Cell::new(false),
@@ -482,9 +513,13 @@ unsafe extern "C" fn x_open(
     }
     // SAFETY: sqlite-vec has returned the cursor. SQLite would set this field.
     unsafe { (*inner).pVtab = table.inner };
-    let base = sqlite3_vtab_cursor::default();
+    let own = Box::new(Cursor {
+        base: sqlite3_vtab_cursor::default(),
+        inner,
+        is_text_checked: Cell::new(false),
+    });
     // SAFETY: `cursor` is valid for a write.
-    unsafe { cursor.write(Box::into_raw(Box::new(Cursor { base, inner })).cast()) };
+    unsafe { cursor.write(Box::into_raw(own).cast()) };
     ffi::SQLITE_OK
 }
 
@@ -524,6 +559,8 @@ unsafe extern "C" fn x_filter(
     // SAFETY: a plan is NUL-terminated. `vec_each` has none.
     let steps = (!plan.is_null()).then(|| unsafe { CStr::from_ptr(plan) }.to_bytes());
     let search = steps.and_then(|steps| steps.strip_prefix(&[SEARCH_PLAN]));
+    // SAFETY: SQLite passes an open cursor.
+    let is_text_checked = &unsafe { &*cursor.cast::<Cursor>() }.is_text_checked;
     let filter = |table: &Table, inner| {
         let run = |plan, arguments: &[Argument]| {
             let count = c_int::try_from(arguments.len()).unwrap_or(c_int::MAX);
@@ -544,6 +581,10 @@ unsafe extern "C" fn x_filter(
                     .to_owned(),
             ));
         }
+        if search.is_some() && !is_text_checked.get() {
+            table.check_conditions()?;
+            is_text_checked.set(true);
+        }
         if let Some(vector) = arguments
             .first()
             .filter(|_| search.is_some() || steps.is_none())
@@ -553,8 +594,10 @@ unsafe extern "C" fn x_filter(
         let mut described = search.unwrap_or_default().chunks(4).zip(arguments);
         // `[` marks an IN list of keys.
         let keys = described.find(|(step, _)| step.starts_with(b"["));
-        if let Some((_, keys)) = keys.filter(|_| table.columns.has_text_key) {
-            table.check_keys(inner, *keys)?;
+        match keys {
+            Some((_, keys)) if table.columns.has_text_key => table.check_keys(inner, *keys)?,
+            Some((_, keys)) => check_integer_keys(&table.sqlite()?, &table.rowids, *keys)?,
+            None => {}
         }
         let is_impossible_key = steps == Some(LOOKUP_PLAN.to_bytes())
             && !table.columns.has_text_key
