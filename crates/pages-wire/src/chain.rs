@@ -30,6 +30,9 @@ pub enum AnyRequest {
     Work(crate::work::Work),
     /// A request for the hashes of pages, for a node that has announced direct reads.
     Hashes(crate::hashes::HashRequest),
+    /// A request for an [exclusive lock](crate::exclusive) on this base, for a node that has
+    /// announced it.
+    Exclude(State),
 }
 
 /// Any message from the node after its welcome.

@@ -439,6 +439,7 @@ impl Message for AnyRequest {
             Self::Work(Work::Continues(base)) => frame!(out, 18, base),
             Self::Work(Work::Uploads(bytes)) => frame!(out, 19, bytes),
             Self::Hashes(request) => frame!(out, 23, request),
+            Self::Exclude(base) => frame!(out, 24, base),
         }
     }
 
@@ -452,6 +453,7 @@ impl Message for AnyRequest {
             18 => Self::Work(Work::Continues(Field::take(input)?)),
             19 => Self::Work(Work::Uploads(Field::take(input)?)),
             23 => Self::Hashes(Field::take(input)?),
+            24 => Self::Exclude(Field::take(input)?),
             _ => return Request::decode(body).map(Self::Common),
         };
         check(input.is_empty(), "the request has trailing bytes").map(|()| request)

@@ -37,6 +37,8 @@ mod codec;
 pub mod directory;
 mod error;
 #[doc(hidden)]
+pub mod exclusive;
+#[doc(hidden)]
 pub mod hashes;
 mod marker;
 mod message;

@@ -293,6 +293,7 @@ impl Shared {
         }
         let request = match request {
             AnyRequest::Hashes(_) => panic!("the stand-in offers no direct reads"),
+            AnyRequest::Exclude(_) => panic!("the stand-in offers no exclusive locks"),
             AnyRequest::Common(request) => request,
             AnyRequest::Work(work) => {
                 self.reports.push(work);

@@ -54,6 +54,8 @@ struct Links {
     offered: Option<Instant>,
     has_successor: bool,
     is_decided: bool,
+    /// Whether the successor is the client of the chain's only commit.
+    is_exclusive: bool,
 }
 
 /// What becomes of a chain when a turn ends.
@@ -89,6 +91,7 @@ impl Chain {
             offered: None,
             has_successor: false,
             is_decided: false,
+            is_exclusive: false,
         };
         let chain = Arc::new(Self {
             links: Lock::new(links),
@@ -97,6 +100,19 @@ impl Chain {
         });
         let (decisions, outcome) = (sender, chain.outcome(0));
         (Sender { chain, decisions }, outcome)
+    }
+
+    /// Returns a chain of one commit, after which the same client keeps the writer.
+    pub(super) fn begin_exclusive(commit: PendingCommit) -> (Sender, Outcome) {
+        let (sender, outcome) = Self::begin(commit, None);
+        let mut links = sender.chain.links.lock();
+        (links.has_successor, links.is_exclusive) = (true, true);
+        drop(links);
+        (sender, outcome)
+    }
+
+    pub(super) fn is_exclusive(&self) -> bool {
+        self.links.lock().is_exclusive
     }
 
     fn outcome(&self, position: usize) -> Outcome {

@@ -8,7 +8,7 @@ use super::socket::PageServiceOptions;
 use super::state::Mounts;
 use sqlrep_core::{NodeId, WriteError};
 use sqlrep_env::Lock;
-use sqlrep_pages_wire::{Hello, OFFER_TIME};
+use sqlrep_pages_wire::{Failure, FailureKind, Hello, OFFER_TIME};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -51,6 +51,8 @@ pub(super) struct Claim {
     /// The task that enforces the time limit can take the turn away.
     turn: Arc<Lock<Option<Turn>>>,
     kept: Option<Kept>,
+    /// Whether the claim outlasts its commits.
+    is_exclusive: bool,
 }
 
 /// The time until which the client may keep the writer, and the task that enforces it.
@@ -85,6 +87,7 @@ impl Claim {
             mounts,
             client,
             kept: None,
+            is_exclusive: false,
         }
     }
 
@@ -97,6 +100,23 @@ impl Claim {
     pub(super) fn has_writer(&self) -> bool {
         let until = self.kept.as_ref().map(|kept| *kept.until.lock());
         until.is_some_and(|until| Instant::now() < until)
+    }
+
+    pub(super) fn is_exclusive(&self) -> bool {
+        self.is_exclusive
+    }
+
+    /// Makes the claim outlast its commits, until it is released. The caller must wait next.
+    pub(super) fn make_exclusive(&mut self) -> Result<(), Failure> {
+        let settings = self.mounts.storage.settings.get();
+        // It would block the active instance for good.
+        if (self.generation()).is_some_and(|generation| !settings.has_generation(generation)) {
+            let message = "the lock was rejected: the program isn't the active instance of its \
+                           singleton";
+            return Err(Failure::new(FailureKind::Rejected, message));
+        }
+        self.is_exclusive = true;
+        Ok(())
     }
 
     /// Postpones the time limit of a client that is working, unless it has been reached.
@@ -149,13 +169,21 @@ impl Claim {
     ///
     /// This method is cancel safe. After an error, the caller must release the claim.
     pub(super) async fn wait(&mut self, deadline: Instant) -> Result<Wait, WriteError> {
-        if self.kept.is_some() {
+        if self.is_exclusive {
+            self.stop_keeping();
+        } else if self.kept.is_some() {
             self.leave();
         }
         if self.join_line() {
             return Ok(Wait::Queued);
         }
         self.wait_for_turn().await;
+        if self.is_exclusive {
+            self.finish_chain().await;
+            if let Some(turn) = self.turn.lock().as_mut() {
+                turn.chain = None;
+            }
+        }
         match self.chain() {
             Some(_) => Ok(Wait::Passed),
             None => self.hold().ok_or(WriteError::NotDone)?.wait(deadline).await,
@@ -192,6 +220,17 @@ impl Claim {
     /// Keeps the writer for a client that is told that it has it.
     pub(super) fn grant(&mut self, options: &PageServiceOptions) {
         self.keep(options.writer_timeout, options.working_timeout, true);
+    }
+
+    /// Keeps the writer without a time limit.
+    pub(super) fn keep_exclusively(&mut self) {
+        self.keep(Duration::MAX, Duration::MAX, true);
+    }
+
+    /// Gives an exclusive claim its turn back after a commit.
+    pub(super) fn resume(&mut self, turn: Turn) {
+        self.begin_turn(turn);
+        self.keep_exclusively();
     }
 
     /// Keeps the writer briefly, for a client that may begin again.
@@ -280,6 +319,7 @@ impl Claim {
 
     /// Leaves the queue or releases the writer, and waits until the leader has done so.
     pub(super) async fn release(&mut self) {
+        self.is_exclusive = false;
         if let Some(turn) = self.leave() {
             turn.end().await;
         }

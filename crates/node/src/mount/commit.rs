@@ -111,8 +111,30 @@ impl Mounts {
         let pages = Arc::new(written.verify(&commit).map_err(failed)?);
         let turn = claim.take_for_commit(deadline).await.map_err(failed)?;
         let commit = PendingCommit { terms, pages };
-        let decision = self.commit_in_turn(turn, commit, (deadline, wait_max));
-        decision.await.map(Response::Committed)
+        let limits = (deadline, wait_max);
+        let decision = match claim.is_exclusive() {
+            true => self.commit_exclusively(claim, turn, commit, limits).await,
+            false => self.commit_in_turn(turn, commit, limits).await,
+        };
+        decision.map(Response::Committed)
+    }
+
+    /// Sends `commit` alone, and keeps `turn` for the same claim whatever the outcome.
+    async fn commit_exclusively(
+        self: &Arc<Self>,
+        claim: &mut Claim,
+        mut turn: Turn,
+        commit: PendingCommit,
+        limits: (Instant, Duration),
+    ) -> Decision {
+        if let Some(chain) = turn.chain.clone() {
+            chain.finish().await;
+            turn.chain = None;
+        }
+        let (sender, outcome) = Chain::begin_exclusive(commit);
+        self.send_chain(sender, &turn.hold, limits).await;
+        claim.resume(turn);
+        outcome.decision().await
     }
 
     /// Adds `commit` to the chain that precedes `turn`, or else begins a chain and sends it.

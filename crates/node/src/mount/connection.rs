@@ -20,7 +20,7 @@ use sqlrep_pages_wire::opening::{OPENED, Opening};
 use sqlrep_pages_wire::work::{STATUS_LINE, Work};
 use sqlrep_pages_wire::{
     CommitKey, Failure, FailureKind, Hello, Level, Message, Request, Response, State, Welcome,
-    WireError,
+    WireError, exclusive,
 };
 use sqlrep_store::{PageNumber, Pin};
 use std::sync::Arc;
@@ -283,6 +283,12 @@ impl Connection {
                 }
                 Ok(Some(Response::Granted.into()))
             }
+            AnyRequest::Exclude(base) => {
+                // The client repeats this request, which must not delay a shutdown.
+                let exclude = Box::pin(self.exclude(frames, base));
+                let response = unless_stopped(stopping, || false, exclude).await?;
+                Ok(Some(response.into()))
+            }
             AnyRequest::Hashes(request) => {
                 let share = Box::pin(self.share(request, frames.files.as_ref()));
                 unless_stopped(stopping, is_open, share).await.map(Some)
@@ -348,7 +354,9 @@ impl Connection {
                 let (mounts, claim) = (&self.mounts, &mut self.claim);
                 let committed = mounts.commit_pages(claim, (commit, written), wait_max);
                 let committed = Box::pin(committed).await;
-                self.release().await;
+                if !self.claim.is_exclusive() {
+                    self.release().await;
+                }
                 let response = committed?;
                 self.mounts.node.commit_times.observe(began.elapsed());
                 return Ok(Some(response));
@@ -530,6 +538,23 @@ impl Connection {
         Ok(Response::Outdated)
     }
 
+    async fn exclude(&mut self, frames: &mut Frames, base: State) -> Result<Response, Halt> {
+        self.check_writable()?;
+        self.written = Written::default();
+        self.claim.make_exclusive()?;
+        let granted = self.wait_for_writer(frames).await;
+        if !matches!(granted, Ok(true)) {
+            let released = self.release().await;
+            return granted.map(|_| released);
+        }
+        if !base.has_same_pages(&self.mounts.reader.newest_state()) {
+            self.claim.release().await;
+            return Ok(Response::Outdated);
+        }
+        self.claim.keep_exclusively();
+        Ok(Response::Granted)
+    }
+
     /// Waits until the connection has the writer, and this node has the writer's base. Returns
     /// `false` if the client gives up first.
     async fn wait_for_writer(&mut self, frames: &mut Frames) -> Result<bool, Halt> {
@@ -599,6 +624,7 @@ impl Connection {
         if has_direct_reads {
             lines.extend([hashes::STATUS_LINE, "\n"]);
         }
+        lines.extend([exclusive::STATUS_LINE, "\n"]);
         Response::Status(format!("{lines}{STATUS_LINE}\n"))
     }
 }

@@ -23,6 +23,7 @@ use crate::peer::{
     Chunk, CommitHeader, CommitTerms, HoldId, Progress, WriterCall, WriterResult, commit_key,
 };
 use crate::settings::SharedSettings;
+use futures_util::FutureExt;
 use sqlrep_core::{EntryId, LogIndex, ReserveOptions, Reserved, Step, WriteError};
 use sqlrep_env::Lock;
 use sqlrep_pages_wire::commit_time;
@@ -231,6 +232,7 @@ impl HoldService {
                     .await
             }
             WriterCall::Renew { hold } => {
+                self.check_reservation(hold)?;
                 let is_granted = |now| matches!(now, Progress::Granted { .. });
                 self.wait_for_hold(hold, is_granted).await
             }
@@ -306,6 +308,13 @@ impl HoldService {
     /// Ends a hold, as if its lease had expired. Returns false if it has ended already.
     pub(crate) fn revoke(&self, id: HoldId) -> bool {
         self.holds.remove(id).is_some()
+    }
+
+    /// Fails if a hold has lost the writer, as to a load or a change of the settings. The hold
+    /// stays, so that its node doesn't give up before it can reclaim the writer from a new leader.
+    fn check_reservation(&self, id: HoldId) -> Result<(), WriteError> {
+        let lost = |hold: &mut Hold| hold.writer.as_mut()?.lost().now_or_never();
+        self.holds.renew(id, lost)?.map_or(Ok(()), Err)
     }
 
     /// Removes a hold, or keeps it from starting.

@@ -24,6 +24,9 @@
 //!                       └─ reclaim ─┴───────────────┘
 //! ```
 //!
+//! An *exclusive* claim keeps its turn after a commit, and has no time limit. Each of its commits
+//! puts the next hold at the front of the leader's queue, as for a successor in a chain.
+//!
 //! | state | owner | dropping the owner |
 //! | --- | --- | --- |
 //! | in line | the receiver of a `Turn` | leaves the line |

@@ -92,7 +92,11 @@ impl Mounts {
             let (at, count) = match self.replicate((&sender.chain, hold), rest, deadline).await {
                 Ok(sent) => sent,
                 Err(error) => {
-                    hold.abandon();
+                    // The holds of the failed attempt keep other writers out until the next one is
+                    // queued (invariant 5 of the parent module).
+                    if !sender.chain.is_exclusive() {
+                        hold.abandon();
+                    }
                     sender.report(failures(rest, &error).into_iter().map(Err));
                     break;
                 }
