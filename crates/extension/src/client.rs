@@ -474,11 +474,50 @@ impl Client {
         busy_handler: Option<&dyn Fn() -> bool>,
     ) -> Result<()> {
         let offer = busy_handler.is_some();
+        let request = Request::Reserve { base, offer };
+        let reserved = self.wait_for_writer(|it, limit| it.call(&request, limit), busy_handler);
+        if offer && matches!(reserved, Err(Error::Outdated)) {
+            sleep::skip_next();
+        }
+        reserved
+    }
+
+    /// Acquires or confirms the writer for exclusive locking mode. Returns whether the node keeps
+    /// it across commits, which an earlier release doesn't.
+    #[cfg(not(shared_library))]
+    pub(crate) fn exclude(&mut self, base: State, busy_handler: &dyn Fn() -> bool) -> Result<bool> {
+        use sqlrep_pages_wire::exclusive;
+
+        let mut is_lasting = false;
+        let request = |client: &mut Self, limit| {
+            client.connect(limit)?;
+            is_lasting = client.with_link(|it| it.is_announced(exclusive::STATUS_LINE, limit))?;
+            let (request, offer) = (AnyRequest::Exclude(base), false);
+            let base = Some(base);
+            match is_lasting {
+                true => client.send_other(&request)?,
+                false => client.send(&Request::Reserve { base, offer })?,
+            }
+            client.receive(limit)
+        };
+        let reserved = self.wait_for_writer(request, Some(busy_handler));
+        if std::mem::take(&mut self.is_queued) {
+            self.release();
+        }
+        reserved.map(|()| is_lasting)
+    }
+
+    /// Makes attempts with `request`, which returns the node's first response.
+    fn wait_for_writer(
+        &mut self,
+        mut request: impl FnMut(&mut Self, Instant) -> Result<Response>,
+        busy_handler: Option<&dyn Fn() -> bool>,
+    ) -> Result<()> {
         let mut backoff = self.backoff();
         loop {
             let mut response = match std::mem::take(&mut self.is_queued) {
                 true => Ok(Response::Queued),
-                false => self.call(&Request::Reserve { base, offer }, backoff.limit()),
+                false => request(self, backoff.limit()),
             };
             while matches!(response, Ok(Response::Queued)) {
                 while let Some(link) = self.link().filter(|link| !link.is_readable()) {
@@ -496,9 +535,6 @@ impl Client {
                 Ok(Response::Granted) => return Ok(()),
                 Ok(Response::Outdated) => {
                     self.end_lease();
-                    if offer {
-                        sleep::skip_next();
-                    }
                     return Err(Error::Outdated);
                 }
                 other => backoff.pause_after(self.failure(other))?,

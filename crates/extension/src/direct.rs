@@ -1,5 +1,7 @@
 //! Transactions on a mount's pages without SQLite, for `sqlrep-fuse`.
 
+mod exclusive;
+
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::header::CacheValidity;
 use crate::snapshot::Snapshot;
 use crate::{markers, sleep};
+use exclusive::Exclusion;
 
 pub use crate::control::{
     check_served, create_database, denied, import, notify, report_application, send_request,
@@ -66,7 +69,9 @@ pub struct Connection {
     client: Client,
     snapshot: Option<Snapshot>,
     validity: CacheValidity,
+    /// Whether the open transaction has the writer. It is false in exclusive locking mode.
     holds_writer: bool,
+    exclusion: Option<Exclusion>,
     /// The client that has stayed in the writer's queue.
     queued: Arc<Place>,
 }
@@ -81,6 +86,7 @@ impl Connection {
             snapshot: None,
             validity: CacheValidity::default(),
             holds_writer: false,
+            exclusion: None,
             queued: Arc::default(),
         }
     }
@@ -116,6 +122,7 @@ impl Connection {
     /// Releases the writer and the pin.
     pub fn end(&mut self) {
         self.release();
+        self.end_exclusion();
         if self.snapshot.take().is_some() {
             self.client.end();
         }
@@ -155,7 +162,7 @@ impl Connection {
 
     /// Acquires the writer if it is free and the base is the newest state.
     pub fn reserve(&mut self) -> Result<()> {
-        if !self.holds_writer {
+        if !self.holds_writer && !self.is_exclusive() {
             let base = self.base().ok_or(Error::Outdated)?;
             self.client.reserve(Some(base), None)?;
             self.client.start_work();
@@ -167,11 +174,7 @@ impl Connection {
     /// Waits in the writer's queue for up to `patience`. The caller must then begin again. If the
     /// next call follows promptly, it continues at the same place.
     pub fn queue(&mut self, patience: Duration) -> Result<()> {
-        let deadline = Instant::now() + patience;
-        let wait = || {
-            let left = deadline.saturating_duration_since(Instant::now());
-            !left.is_zero() && sleep::intercept(left)
-        };
+        let wait = waiting_for(patience);
         if let Some(queued) = take_client(&self.queued) {
             self.client = queued;
         }
@@ -224,8 +227,9 @@ impl Connection {
         self.client.check_page_limit(pages)
     }
 
-    /// Commits a database of `size` pages, and releases the writer. `next` fills in the image of a
-    /// changed page and returns its number, until it returns `None`. A later image wins.
+    /// Commits a database of `size` pages, and releases the writer unless the node keeps it for
+    /// exclusive locking mode. `next` fills in the image of a changed page and returns its number,
+    /// until it returns `None`. A later image wins.
     pub fn commit(
         &mut self,
         size: u32,
@@ -264,8 +268,8 @@ impl Connection {
         snapshot.write(&mut self.client, 1, &first)?;
         snapshot.truncate(size);
         self.client.end_lease();
-        // After a failure, the release also discards any pages that were sent.
-        self.holds_writer = true;
+        // After a failure, the release or the next exclusion discards any pages that were sent.
+        self.holds_writer = self.exclusion != Some(Exclusion::Lasting);
         snapshot.commit(&mut self.client)?;
         self.holds_writer = false;
         Ok(())
@@ -278,6 +282,15 @@ type Place = Mutex<Option<(Client, SyncSender<()>)>>;
 fn take_client(place: &Place) -> Option<Client> {
     let mut place = place.lock().unwrap_or_else(PoisonError::into_inner);
     place.take().map(|(client, _)| client)
+}
+
+/// Returns a busy handler that waits for up to `patience` from now on.
+fn waiting_for(patience: Duration) -> impl Fn() -> bool {
+    let deadline = Instant::now() + patience;
+    move || {
+        let left = deadline.saturating_duration_since(Instant::now());
+        !left.is_zero() && sleep::intercept(left)
+    }
 }
 
 fn not_pinned() -> Error {

@@ -218,7 +218,7 @@ impl Snapshot {
     }
 
     /// Reads page 1 without the uncommitted changes.
-    fn read_base_header(&mut self, client: &mut Client) -> Result<Vec<u8>> {
+    pub(crate) fn read_base_header(&mut self, client: &mut Client) -> Result<Vec<u8>> {
         let mut image = vec![0; self.page_size()];
         if !self.overlay.read_committed(1, &mut image)? {
             self.read_pinned(client, 1, &mut image)?;

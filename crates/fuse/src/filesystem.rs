@@ -465,7 +465,7 @@ impl Filesystem for ViewFilesystem {
             Kind::Index => view.lock_index(handle.0, start..=end, lock, Instant::now),
             Kind::Database => {
                 view.set_process(owner.0);
-                view.lock_database(start, lock)
+                view.lock_database(start, lock, Instant::now)
             }
             _ => Err(view::unknown("a lock on a journal")),
         };

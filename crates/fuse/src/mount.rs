@@ -184,6 +184,13 @@ impl Mount {
         })
     }
 
+    /// Returns whether an error has made the mount reject all transactions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_disabled(&self) -> bool {
+        self.shared.is_disabled()
+    }
+
     /// Returns why programs can no longer open the database, if there is a reason.
     #[must_use]
     pub fn problem(&self) -> Option<&'static str> {

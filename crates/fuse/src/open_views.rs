@@ -1,9 +1,11 @@
 //! The views whose database file is open.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use fuser::{Errno, Notifier};
 use sqlrep_extension::Error;
@@ -24,6 +26,9 @@ pub(crate) struct OpenView {
     pub index: Arc<Backing>,
     /// The owner of the locks on the database file.
     owner: AtomicU64,
+    /// Present while a thread checks the view's exclusive lock, which ends when this is dropped. It
+    /// changes only while `view` is locked.
+    checker: Mutex<Option<SyncSender<()>>>,
     /// The modification time of the files. Backup tools skip a file whose time never changes.
     pub opened: SystemTime,
 }
@@ -31,11 +36,50 @@ pub(crate) struct OpenView {
 impl OpenView {
     /// Runs `action`, and converts its error to the number that SQLite reports correctly.
     pub(crate) fn with<T>(
-        &self,
+        self: &Arc<Self>,
         action: impl FnOnce(&mut View) -> view::Result<T>,
     ) -> Result<T, Errno> {
         let mut view = self.view.lock().map_err(|_| Errno::ENOLINK)?;
-        action(&mut view).map_err(errno)
+        let result = action(&mut view);
+        if let Some(interval) = view.exclusion_interval()
+            && let Err(error) = self.start_checker(interval)
+        {
+            view.stop_program(&format!("no thread can renew it ({error})"));
+        }
+        result.map_err(errno)
+    }
+
+    /// Starts a thread that checks the view until it leaves exclusive locking mode or is closed,
+    /// unless that thread is running.
+    fn start_checker(self: &Arc<Self>, mut interval: Duration) -> io::Result<()> {
+        let mut checker = lock(&self.checker);
+        if checker.is_some() {
+            return Ok(());
+        }
+        let (running, dropped) = sync_channel(0);
+        let open = Arc::downgrade(self);
+        let thread = std::thread::Builder::new().name("exclusive-lock".into());
+        thread.spawn(move || {
+            while dropped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout)
+                && let Some(next) = open.upgrade().and_then(|open| open.check_exclusion())
+            {
+                interval = next;
+            }
+        })?;
+        *checker = Some(running);
+        Ok(())
+    }
+
+    /// Makes one check, and returns the time until the next.
+    fn check_exclusion(&self) -> Option<Duration> {
+        // A view that has panicked still has its program's lock.
+        let mut view = lock(&self.view);
+        view.check_exclusion();
+        let interval = view.exclusion_interval();
+        if interval.is_none() {
+            *lock(&self.checker) = None;
+        }
+        interval
     }
 }
 
@@ -86,6 +130,7 @@ impl OpenViews {
             view: Mutex::new(View::new(self.shared.clone(), index, opening)),
             index: backing,
             owner: AtomicU64::new(0),
+            checker: Mutex::default(),
             opened: SystemTime::now(),
         };
         lock(&self.views).insert(view, Arc::new(open));

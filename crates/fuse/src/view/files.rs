@@ -22,6 +22,9 @@ const PRIVATE_FIELDS: [Range<usize>; 3] = [
     VERSION_VALID_FOR..HEADER_BYTES,
 ];
 
+/// The offset and the length of the read with which SQLite validates its cache without a WAL.
+const CACHE_TEST: (u64, usize) = (CHANGE_COUNTER as u64, 16);
+
 /// Returns how many of `length` bytes at `offset` a file of `size` bytes has.
 pub(crate) fn available(size: u64, offset: u64, length: usize) -> usize {
     usize::try_from(size.saturating_sub(offset)).map_or(length, |left| left.min(length))
@@ -127,15 +130,17 @@ impl<I: Index> View<I> {
         if length >= self.page_size() && !self.has_opened_wal && !self.is_wal_hidden {
             return Err(unknown("a locked read without the WAL"));
         }
-        if self.held.database == Lock::Exclusive && !self.is_wal_hidden {
-            self.shared.exclusive_warning.call_once(|| {
-                tracing::warn!(
-                    "a connection uses locking_mode=EXCLUSIVE, which excludes nobody; it won't see \
-                     the commits of other connections, and can't write after one"
-                );
-            });
+        if self.has_kept_lock() {
+            self.exclude_for_kept_lock()?;
         }
-        self.read_pinned(offset, length)
+        let mut data = self.read_pinned(offset, length)?;
+        if self.is_wal_hidden && (offset, length) == CACHE_TEST {
+            // SQLite drops its cache, so a connection that keeps its lock has to read again.
+            for byte in &mut data {
+                *byte = !*byte;
+            }
+        }
+        Ok(data)
     }
 
     /// Serves SQLite's first look at the header, a connection with `immutable=1`, or a copy.
@@ -210,6 +215,7 @@ impl<I: Index> View<I> {
             return Err(rejected());
         }
         self.is_checkpointed = true;
+        self.held.has_left_wal |= self.is_wal_hidden;
         Ok(())
     }
 
@@ -245,6 +251,9 @@ impl<I: Index> View<I> {
         }
         let committed = self.pages.commit(commit.size, next);
         self.seat.leave();
+        if committed.is_err() || self.pages.needs_exclusion() {
+            self.check_exclusion();
+        }
         committed?;
         if let Some(state) = self.pages.base() {
             self.shared.committed.fetch_max(state.index, Relaxed);

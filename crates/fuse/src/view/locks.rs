@@ -40,6 +40,10 @@ pub(super) struct Held {
     pub database: Lock,
     pub is_reading: bool,
     pub is_writing: bool,
+    /// Whether SQLite has opened the WAL under its present lock on the database file.
+    pub has_wal: bool,
+    /// Whether SQLite has written the header that ends WAL mode, under its present exclusive lock.
+    pub has_left_wal: bool,
     /// Whether the transaction has requested the write lock.
     is_writer: bool,
     is_checkpointing: bool,
@@ -88,18 +92,27 @@ impl<I: Index> View<I> {
         Ok(())
     }
 
-    pub(crate) fn lock_database(&mut self, start: u64, lock: Lock) -> Result<()> {
+    pub(crate) fn lock_database(
+        &mut self,
+        start: u64,
+        lock: Lock,
+        clock: fn() -> Instant,
+    ) -> Result<()> {
         match (start, lock) {
             (SHARED, Lock::Shared) => {
                 if self.held.database == Lock::None {
                     self.end();
                     self.peeked = None;
                 }
-                self.held.database = lock;
+                self.pages.end_exclusion();
+                (self.held.database, self.held.has_left_wal) = (lock, false);
             }
+            (SHARED, Lock::Exclusive) if self.held.database == lock => {}
             (SHARED, Lock::Exclusive) => {
-                if !self.held.is_reading && !self.is_wal_hidden && self.held.database != lock {
-                    // SQLite is about to checkpoint, or to use an index in its private memory.
+                if self.held.is_reading || !self.held.has_wal {
+                    self.enter_exclusive_mode(clock)?;
+                } else if !self.is_wal_hidden {
+                    // SQLite is about to checkpoint.
                     self.end();
                     self.reset();
                 }
@@ -108,6 +121,7 @@ impl<I: Index> View<I> {
             (0, Lock::None) => {
                 self.end();
                 self.held.database = lock;
+                (self.held.has_wal, self.held.has_left_wal) = (false, false);
                 (self.journal, self.is_wal_hidden) = (None, false);
             }
             (PENDING | RESERVED, _) | (_, Lock::None) => {}
@@ -182,7 +196,7 @@ impl<I: Index> View<I> {
         }
     }
 
-    fn begin(&mut self, clock: fn() -> Instant, is_writing: bool) {
+    pub(super) fn begin(&mut self, clock: fn() -> Instant, is_writing: bool) {
         self.end();
         self.held.is_writer = false;
         if let Err(error) = self.try_begin(clock, is_writing) {

@@ -14,6 +14,7 @@
 //! After each write transaction, the index is compared with the committed frames, so that a commit
 //! that wasn't recognized can't go unnoticed.
 
+mod exclusive;
 mod files;
 mod line;
 mod locks;
@@ -24,7 +25,7 @@ mod wal;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use sqlrep_extension::Error;
@@ -57,10 +58,9 @@ pub(crate) struct Shared {
     pub marker: Marker,
     /// The generation of a singleton that new connections get, unless they have their own.
     pub generation: Mutex<Option<u64>>,
-    /// Whether SQLite has reported a commit that the cluster didn't get. The same program would
-    /// lose further commits on its other connections.
+    /// Whether the program must not continue, because SQLite has a stale cache or has reported a
+    /// commit that the cluster didn't get.
     is_disabled: AtomicBool,
-    exclusive_warning: Once,
     line: Arc<Mutex<Line>>,
     /// The log index of the newest commit of any view.
     committed: AtomicU64,
@@ -72,7 +72,6 @@ impl Shared {
             marker,
             generation: Mutex::default(),
             is_disabled: AtomicBool::new(false),
-            exclusive_warning: Once::new(),
             line: Arc::default(),
             committed: AtomicU64::new(0),
         }
@@ -100,6 +99,8 @@ pub(crate) struct Opening {
 pub(crate) struct View<I> {
     shared: Arc<Shared>,
     pages: Connection,
+    /// The ID of the process that has opened the view, if the daemon can see it.
+    application: Option<u32>,
     index: I,
     wal: Wal,
     /// The rollback journal, which SQLite uses while it tries to leave WAL mode. It has no effect.
@@ -139,6 +140,7 @@ impl<I: Index> View<I> {
     pub(crate) fn new(shared: Arc<Shared>, index: I, opening: Opening) -> Self {
         let (shape, generation) = (opening.shape, *crate::open_views::lock(&shared.generation));
         let mut view = Self {
+            application: opening.application.as_ref().map(|(process, _)| *process),
             pages: Connection::new(shared.marker.clone())
                 .on_behalf_of(opening.application)
                 .with_generation(opening.generation.or(generation)),
@@ -168,6 +170,7 @@ impl<I: Index> View<I> {
 
     pub(crate) fn open_wal(&mut self) {
         self.has_opened_wal = true;
+        self.held.has_wal = true;
     }
 
     /// Records the kernel's ID for the owner of the locks.

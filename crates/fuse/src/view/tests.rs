@@ -81,7 +81,10 @@ impl Sqlite {
     fn open(shared: &Arc<Shared>) -> Self {
         let mut sqlite = Self::unlocked(shared, None);
         sqlite.view.open_wal();
-        sqlite.view.lock_database(SHARED, Lock::Shared).unwrap();
+        sqlite
+            .view
+            .lock_database(SHARED, Lock::Shared, Instant::now)
+            .unwrap();
         sqlite
     }
 
@@ -404,7 +407,9 @@ fn a_copy_has_one_state_or_fails() {
 fn a_connection_that_has_another_wal_reads_nothing() {
     let (_node, shared) = start();
     let mut old = Sqlite::unlocked(&shared, None);
-    old.view.lock_database(SHARED, Lock::Shared).unwrap();
+    old.view
+        .lock_database(SHARED, Lock::Shared, Instant::now)
+        .unwrap();
     assert!(old.read(1).is_err());
 }
 
@@ -422,4 +427,35 @@ fn old_and_new_views_follow_the_read_level_of_a_restarted_node() {
             sqlite.lock(READ_FIRST, Lock::None).unwrap();
         }
     }
+}
+
+/// The stand-in lacks exclusive locks, like a node of an earlier release.
+#[test]
+fn exclusive_mode_has_the_writer_again_after_a_commit_and_a_restart() {
+    let (node, shared) = start();
+    let mut owner = Sqlite::unlocked(&shared, None);
+    (owner
+        .view
+        .lock_database(SHARED, Lock::Exclusive, Instant::now))
+    .unwrap();
+    assert_eq!(node.shared().claims(), 1);
+    owner.view.open_wal();
+    (owner.view.write(Kind::Wal, 0, &Chain::start(512, [1; 8]).1)).unwrap();
+    // The state after the first commit isn't reported.
+    node.shared().faults.push_back(Fault::DisconnectAfter);
+    for frame in 0..2 {
+        owner
+            .write(frame, 2, 7 + u8::try_from(frame).unwrap(), 2)
+            .unwrap();
+        assert_eq!(node.shared().claims(), 1);
+    }
+    node.shared().restart();
+    owner.view.check_exclusion();
+    assert_eq!((node.shared().claims(), shared.is_disabled()), (1, false));
+
+    node.shared().restart();
+    Sqlite::open(&shared).commit(9).unwrap();
+    owner.view.check_exclusion();
+    assert_eq!((node.shared().claims(), shared.is_disabled()), (0, true));
+    assert!(owner.read(2).is_err());
 }

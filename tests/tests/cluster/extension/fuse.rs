@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 mod direct_reads;
+mod exclusive;
 mod moves;
 mod sharing;
 

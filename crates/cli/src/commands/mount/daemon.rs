@@ -57,18 +57,25 @@ pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome
         None if std::process::id() == 1 => None,
         None => {
             let daemon = start()?;
-            return Supervisor::new(None, &arguments.options)?.run(&daemon);
+            return daemon.run(Supervisor::new(None, &arguments.options)?);
         }
     };
     let mut supervisor = Supervisor::new(lease, &arguments.options)?;
     let is_moving_in = |at: usize| pairs[at][1].symlink_metadata().is_ok_and(|it| it.is_file());
     match supervisor.wait_for_node(is_moving_in)? {
-        true => supervisor.run(&start()?),
+        true => start()?.run(supervisor),
         false => Ok(0),
     }
 }
 
 impl Daemon<'_> {
+    fn run(&self, supervisor: Supervisor) -> Outcome {
+        let code = supervisor.run(self)?;
+        // A mount can kill the program before the next check.
+        let has_failed = self.mounts.iter().any(Mount::is_disabled);
+        Ok(if has_failed { 1 } else { code })
+    }
+
     /// Returns when the application must not continue with one of its files.
     async fn check_mounts(&self) {
         // The thread has its own timer, so that a check wakes only one thread. It ends when this
