@@ -177,7 +177,7 @@ impl Connection {
             Ok((sqlite, counters))
         };
         // Configuring may load the schema, which counts as the connection's memory.
-        let opened = open_sqlite(&registration, writes)
+        let opened = open_sqlite(&registration)
             .and_then(|sqlite| context.meter().count(|| configure(sqlite)));
         context.meter().record_flush();
         let (sqlite, counters) =
@@ -473,15 +473,10 @@ impl fmt::Debug for Connection {
     }
 }
 
-fn open_sqlite(
-    registration: &Registration,
-    writes: bool,
-) -> rusqlite::Result<rusqlite::Connection> {
-    let access = if writes {
-        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE
-    } else {
-        OpenFlags::SQLITE_OPEN_READ_ONLY
-    };
+fn open_sqlite(registration: &Registration) -> rusqlite::Result<rusqlite::Connection> {
+    // SQLite omits the triggers of a read-only database, and would compile a reader's statements
+    // differently than the writer's. The main file rejects a reader's write lock instead.
+    let access = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     // No mutex: the connection is used by one thread at a time.
     let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let path = MAIN_FILE.to_str().expect("the name is ASCII");

@@ -38,7 +38,7 @@ impl MainFile {
         }
     }
 
-    pub(crate) fn is_read_only(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         matches!(self.role, Role::Reader(_))
     }
 

@@ -241,18 +241,11 @@ unsafe fn open_main(
         return ffi::SQLITE_CANTOPEN;
     };
     let main = MainFile::new(shared.context.clone(), role);
-    let read_only = main.is_read_only();
     // SAFETY: `szOsFile` is large enough for a handle, and the file is not open.
     unsafe { file::attach_main(file, main) };
     if !out_flags.is_null() {
-        let access = ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE;
-        let granted = if read_only {
-            ffi::SQLITE_OPEN_READONLY
-        } else {
-            ffi::SQLITE_OPEN_READWRITE
-        };
         // SAFETY: `out_flags` is not null, so it is valid for writes.
-        unsafe { out_flags.write(flags & !access | granted) };
+        unsafe { out_flags.write(flags) };
     }
     ffi::SQLITE_OK
 }

@@ -223,6 +223,19 @@ fn read_only_requests_are_classified_by_sqlite() {
     assert!(rows.values.len() > 3);
 }
 
+#[test]
+fn a_reader_knows_the_triggers() {
+    let mut fixture = seeded();
+    fixture.run(
+        "CREATE VIEW v AS SELECT a FROM t;
+        CREATE TRIGGER g INSTEAD OF INSERT ON v BEGIN INSERT INTO t VALUES (new.a); END",
+    );
+    let drop = Request::execute("DROP TRIGGER IF EXISTS g");
+    assert!(!fixture.reader().is_read_only(&drop).unwrap());
+    let program = table(fixture.query("EXPLAIN INSERT INTO v VALUES (1)"));
+    assert!(program.values.len() > 3);
+}
+
 /// A reader caches its own BEGIN and ROLLBACK. A client must not be able to run them by sending the
 /// same text.
 #[test]
