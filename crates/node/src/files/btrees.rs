@@ -88,7 +88,7 @@ impl Schema {
             }
             Ok(())
         })?;
-        let damage = quick_check(sqlite)?;
+        let damage = check_structure(sqlite)?;
         transaction.rollback()?;
         sqlite.pragma_update(None, "writable_schema", "RESET")?;
         Ok(damage)
@@ -143,6 +143,15 @@ fn rewrite(sqlite: &Connection, insert: impl FnOnce() -> Result<()>) -> Result<(
     sqlite.execute_batch("PRAGMA writable_schema = ON; DELETE FROM main.sqlite_schema")?;
     insert()?;
     sqlite.pragma_update(None, "writable_schema", "RESET")
+}
+
+/// Like [`quick_check`], but accepts keys in any order, because only the real schema defines it.
+fn check_structure(sqlite: &Connection) -> Result<Option<String>> {
+    let mut check = sqlite.prepare(&format!("PRAGMA main.quick_check({})", i32::MAX))?;
+    let mut findings = check.query_map([], |row| row.get::<_, String>(0))?;
+    let is_harmless = |found: &str| found == "ok" || found.starts_with("row not in PRIMARY KEY");
+    let damage = findings.find(|found| !found.as_deref().is_ok_and(is_harmless));
+    damage.transpose()
 }
 
 /// Returns the first finding of `PRAGMA quick_check`, if any.
