@@ -54,6 +54,7 @@ mod machine;
 mod metadata;
 mod parts;
 mod reset;
+mod whole_reals;
 
 pub use epoch::StatementEpoch;
 pub use error::StatementError;

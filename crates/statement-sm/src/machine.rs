@@ -6,6 +6,7 @@ use crate::batch_cache::BatchCache;
 use crate::epoch::RulesProvider;
 use crate::metadata::ModeMetadata;
 use crate::parts::{Part, PartOutcome};
+use crate::whole_reals::has_whole_real;
 use crate::{StatementEpoch, StatementError};
 use bytes::Bytes;
 use sqlrep_core::{
@@ -35,6 +36,8 @@ pub struct StatementMachine {
     engine: u64,
     /// The first rules that have the SQLite of this node's release.
     first_exact: Lock<Rules>,
+    /// Set at the first different checksum among the entries of an earlier SQLite.
+    has_whole_real: OnceLock<bool>,
 }
 
 impl StatementMachine {
@@ -69,6 +72,7 @@ impl StatementMachine {
             batch_cache: Arc::default(),
             entry_filter: OnceLock::new(),
             engine,
+            has_whole_real: OnceLock::new(),
             first_exact: Lock::new(Rules::default().first_of_sqlite()),
         }))
     }
@@ -105,6 +109,7 @@ impl StatementMachine {
             batch_cache: Arc::default(),
             entry_filter: self.entry_filter.clone(),
             engine: self.engine,
+            has_whole_real: OnceLock::new(),
             first_exact: Lock::new(*self.first_exact.lock()),
         }))
     }
@@ -159,6 +164,27 @@ impl StatementMachine {
     #[must_use]
     pub fn checksum_mismatches(&self) -> u64 {
         Mode::checksum_mismatches(self)
+    }
+
+    /// Returns whether the last entry was for an earlier SQLite, which may have stored the same
+    /// rows in other bytes.
+    fn may_differ_only_in_encoding(&self) -> bool {
+        if Mode::rules(self).is_none_or(ExecutionRules::has_switched) {
+            return false;
+        }
+        *self.has_whole_real.get_or_init(|| {
+            let settings = self.settings.lock().clone();
+            let found = has_whole_real(&mut self.replica.reader(&settings));
+            match &found {
+                Ok(true) => tracing::info!(
+                    "the previous release stored REAL values in other bytes, so the checksums of \
+                     its last writes can't be compared"
+                ),
+                Ok(false) => {}
+                Err(error) => tracing::error!(%error, "failed to explain a different checksum"),
+            }
+            matches!(found, Ok(true))
+        })
     }
 
     fn apply(&self) -> MutexGuard<'_, Apply> {
@@ -234,7 +260,8 @@ impl Mode for StatementMachine {
     }
 
     fn mismatch(&self) -> Option<Mismatch> {
-        self.apply().take_mismatch()
+        let mismatch = self.apply().take_mismatch();
+        mismatch.filter(|_| !self.may_differ_only_in_encoding())
     }
 
     fn checksum_mismatches(&self) -> u64 {

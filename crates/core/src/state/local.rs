@@ -237,7 +237,7 @@ impl<M: StateMachine> LocalState<M> {
         }
         let why = format!(
             "this release's SQLite gives the last writes other results than they had ({why}), so \
-             they were not stored; start all nodes with the previous release, wait until they are \
+             they were not stored; start all nodes with release 0.1.7, wait until they are \
              ready, stop them without writing, and upgrade again"
         );
         self.update_trust(TrustEvent::Unreadable(why.clone()));

@@ -123,7 +123,7 @@ fn a_replay_with_other_results_stops_the_node() {
         node.spawn(&flags);
         node.expect_exit();
         assert!(!node.wait_for_exit().success());
-        let remedy = "start all nodes with the previous release";
+        let remedy = "start all nodes with release 0.1.7";
         assert!(node.stderr().contains(remedy), "{}", node.stderr());
     }
     spawn_released(&mut cluster, 0..1);
