@@ -52,7 +52,8 @@ pub enum Rules {
     /// have as many arguments as SQLite allows. Earlier releases can't open a schema that relies on
     /// either, so page mode also waits for all members to support this version.
     ///
-    /// SQLite is 3.55.0. All earlier versions had 3.54.1.
+    /// SQLite is 3.55.0, where all earlier rules had 3.54.1. REINDEX repairs an index whose
+    /// expression has another result now, and a statement that fails on it gets an SQL error.
     #[default]
     V11,
 }

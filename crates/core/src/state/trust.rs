@@ -13,9 +13,9 @@
 //!                                               └── replaced and caught up ──► Trusted
 //! ```
 //!
-//! During an upgrade (`cluster::upgrade`), a command for an earlier engine leads from any state that
-//! applies entries to `AwaitingResults`. A repair leads on to `Replacing`, and `Replaying` is the
-//! last resort.
+//! During an upgrade (`cluster::upgrade`), a command for an earlier engine leads from any state
+//! that applies entries to `AwaitingResults`. A repair leads on to `Replacing`, and `Replaying` is
+//! the last resort.
 //!
 //! `divergence::decision` decides which node has diverged, and `replace` installs the repair.
 

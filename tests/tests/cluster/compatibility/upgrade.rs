@@ -93,7 +93,7 @@ pub(crate) fn make_leader(cluster: &mut Cluster, leader: usize) {
     });
 }
 
-/// Makes each possible node the leader in turn, and writes through every node with each kind of request.
+/// Makes each possible leader lead, and writes through every node with each kind of request.
 fn write_under_each_leader(cluster: &mut Cluster, upgraded: usize, rows: &mut u64) {
     const INSERT: &str = "INSERT INTO t(x) VALUES (random())";
     for leader in writing_leaders(upgraded) {
