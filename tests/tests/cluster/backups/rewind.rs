@@ -32,6 +32,9 @@ fn a_rewind_needs_a_confirmation_and_can_be_undone() {
     assert_eq!((run.code, value()), (Some(1), json!(2)));
     let run = sqlrep(&["rewind", &address, "--yes", "--to", "1h ago"], "");
     assert!(run.err.contains("nothing from before"), "{run:?}");
+    let run = sqlrep(&["rewind", &address, "--yes", "--to=2999-01-01T00:00Z"], "");
+    assert!(run.err.contains("is in the future"), "{run:?}");
+    assert_eq!((run.code, value()), (Some(1), json!(2)));
     let run = sqlrep(&["rewind", &address, "--to", "yesterday"], "");
     assert!(
         run.code == Some(2) && run.err.contains("10m ago"),
@@ -95,9 +98,8 @@ fn the_undo_command_connects_like_the_rewind() {
     });
     let with_ca = by_flags + r#"--ca-cert "$D/ca.pem""#;
     for flags in ["", r#"--profile "$D""#, &with_ca] {
-        let run = shell(&format!(
-            "sqlrep rewind {flags} --yes --to 2200-01-01T00:00:00Z"
-        ));
+        let now = jiff::Timestamp::now();
+        let run = shell(&format!("sqlrep rewind {flags} --yes --to {now}"));
         let (_, undo) = run.out.split_once("To undo this: ").expect(&run.err);
         let run = shell(&format!("{} --yes", undo.trim_end()));
         assert_eq!(run.code, Some(0), "{undo}{run:?}");

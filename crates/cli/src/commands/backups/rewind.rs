@@ -64,9 +64,8 @@ pub(crate) struct RewindArguments {
 /// Runs `sqlrep rewind`.
 pub(crate) fn run(arguments: &RewindArguments) -> Exit {
     if let Some(time) = arguments.to.filter(|time| *time > Timestamp::now()) {
-        terminal::note(&format!(
-            "warning: {time} is in the future, so nothing is undone; check the time zone\n"
-        ));
+        // The newest state in the backup lacks the last writes, which a rewind would discard.
+        return exit_code(Err(format!("{time} is in the future; check the time zone")));
     }
     match arguments.node.client() {
         Ok(client) if arguments.each.is_given() => {
