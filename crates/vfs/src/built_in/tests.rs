@@ -324,6 +324,8 @@ fn a_filter_that_a_search_cannot_apply_is_rejected_and_works_in_a_subquery() {
         ("at = 3", "CAST"),
         ("at = x'61'", "CAST"),
         ("n = '3'", "CAST"),
+        ("shard = 3", "CAST"),
+        ("shard > x'61'", "CAST"),
         ("flag = 'true'", "CAST"),
         ("n IN ('abc', 4)", "CAST"),
         ("n IN (NULL, 4)", "IN list"),

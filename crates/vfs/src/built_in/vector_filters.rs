@@ -68,13 +68,27 @@ pub(super) fn translate(
         (Boolean, ValueRef::Integer(_) | ValueRef::Real(_)) => {
             Ok(Filter::all_rows_if(operator == NOT_EQUAL))
         }
-        // The result of a scan depends on the affinity of the operand, which a table doesn't learn.
-        _ => Err(format!(
-            "a vec0 search can't compare a metadata column of type {column:?} with a value of \
-             type {}; CAST the value to the column's type",
-            operand.data_type()
-        )),
+        _ => Err(mismatch(column, operand)),
     }
+}
+
+/// Checks the operand of a comparison with a partition key, which SQLite evaluates itself.
+pub(super) fn check_type(key: MetadataType, operand: ValueRef<'_>) -> Result<(), String> {
+    match (key, operand) {
+        (_, ValueRef::Null)
+        | (MetadataType::Text, ValueRef::Text(_))
+        | (MetadataType::Integer, ValueRef::Integer(_) | ValueRef::Real(_)) => Ok(()),
+        _ => Err(mismatch(key, operand)),
+    }
+}
+
+/// The result of a scan depends on the affinity of the operand, which a table doesn't learn.
+fn mismatch(column: MetadataType, operand: ValueRef<'_>) -> String {
+    format!(
+        "a vec0 search can't compare a column of type {column:?} with a value of type {}; CAST \
+         the value to the column's type",
+        operand.data_type()
+    )
 }
 
 /// Checks an element of an IN list, which can't be rewritten.

@@ -69,6 +69,8 @@ fn is_portable(text: &[u8]) -> bool {
 pub(super) struct Columns {
     pub(super) vectors: Vec<VectorColumn>,
     pub(super) metadata: Vec<MetadataType>,
+    /// The types of the partition keys.
+    pub(super) partitions: Vec<MetadataType>,
     pub(super) has_text_key: bool,
     /// All columns by their names in lower case, including the hidden ones.
     pub(super) roles: BTreeMap<String, Role>,
@@ -156,7 +158,12 @@ pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
             continue;
         } else if is(0, "chunk_size") && argument.contains('=') {
             continue;
-        } else if !(argument.starts_with('+') || (is(2, "partition") && is(3, "key"))) {
+        } else if is(2, "partition") && is(3, "key") {
+            columns.partitions.push(match is(1, "text") {
+                true => MetadataType::Text,
+                false => MetadataType::Integer,
+            });
+        } else if !argument.starts_with('+') {
             let found = METADATA_TYPES.iter().find(|(name, _)| is(1, name));
             columns.metadata.extend(found.map(|(_, kind)| *kind));
         }

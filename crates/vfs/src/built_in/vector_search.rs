@@ -3,8 +3,10 @@
 //! A replicated write never runs a search, so this module needs no version of the execution rules.
 
 use super::vector_arguments::{Argument, Constant, Failure, OwnedArgument, array};
-use super::vector_filters::{AT_LEAST, Filter, GREATER, IN, check_element, translate, unsupported};
-use super::vector_input::MetadataType;
+use super::vector_filters::{
+    AT_LEAST, Filter, GREATER, IN, check_element, check_type, translate, unsupported,
+};
+use super::vector_input::{Columns, MetadataType};
 use rusqlite::ffi;
 use std::ffi::{CStr, CString};
 
@@ -74,14 +76,14 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Adapts a search on a table with these metadata `columns`. Returns `None` if no row matches.
+    /// Adapts a search on a table with these `columns`. Returns `None` if no row matches.
     ///
     /// # Safety
     ///
     /// `connection` is open.
     pub(super) unsafe fn new(
         connection: *mut ffi::sqlite3,
-        columns: &[MetadataType],
+        columns: &Columns,
         steps: &[u8],
         arguments: &[Argument],
     ) -> Result<Option<Self>, Failure> {
@@ -116,7 +118,7 @@ impl Search {
 
     fn filter_for(
         &mut self,
-        columns: &[MetadataType],
+        columns: &Columns,
         step: Step,
         argument: Argument,
     ) -> Result<Filter, Failure> {
@@ -124,10 +126,15 @@ impl Search {
         if step[0] == DISTANCE && argument.kind() == ffi::SQLITE_NULL {
             return Ok(Filter::NoRows);
         }
+        if let [PARTITION, position, ..] = step
+            && let Some(&key) = columns.partitions.get(usize::from(position - b'A'))
+        {
+            argument.check(|value| check_type(key, value))?;
+        }
         let [METADATA, position, operator, _] = step else {
             return Ok(Filter::Unchanged);
         };
-        let Some(&column) = columns.get(usize::from(position - b'A')) else {
+        let Some(&column) = columns.metadata.get(usize::from(position - b'A')) else {
             let what = "filter on a column whose definition has an unknown form";
             return Err(Failure::Rejected(unsupported(what)));
         };

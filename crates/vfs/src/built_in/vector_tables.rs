@@ -608,9 +608,8 @@ unsafe extern "C" fn x_filter(
         let Some(steps) = search else {
             return run(plan, arguments);
         };
-        let metadata = &table.columns.metadata;
         // SAFETY: the connection outlives its tables.
-        let search = unsafe { Search::new(table.connection, metadata, steps, arguments) }?;
+        let search = unsafe { Search::new(table.connection, &table.columns, steps, arguments) }?;
         let Some(search) = search else {
             return find_nothing();
         };
