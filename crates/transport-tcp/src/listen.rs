@@ -6,7 +6,7 @@
 
 use crate::handshake::{self, Failure};
 use crate::hello::{Decision, Hello};
-use crate::shared::{Arrival, Shared, wait_for_close, warn_if_engines_differ, with_timeout};
+use crate::shared::{Arrival, Shared, wait_for_close, with_timeout};
 use crate::sockets::{Halves, Listener};
 use sqlrep_core::TransportError;
 use std::net::SocketAddr;
@@ -101,7 +101,6 @@ async fn accept_handshake(
     };
     shared.record_release(&call.caller);
     shared.state().record_origin(call.caller.node, from);
-    warn_if_engines_differ(&us, &call.caller, call.lane);
     let permit = permit.expect("an accepted connection has a link permit");
     let tied = shared.register_link((reading, writing), from.to_string(), call.lane, permit);
     let link = tied.map_err(|error: TransportError| Failure::Busy(error.to_string()))?;

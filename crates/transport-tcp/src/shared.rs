@@ -207,9 +207,16 @@ impl Shared {
             0 => state.releases.len() < FOUNDERS_MAX,
             _ => own == other.cluster || state.members.contains_key(&other.node),
         };
-        if belongs {
-            let release = (other.release.clone(), Capabilities::decode(&other.release));
-            state.releases.insert(other.node, release);
+        if !belongs {
+            return;
+        }
+        let release = (other.release.clone(), Capabilities::decode(&other.release));
+        let before = state.releases.insert(other.node, release);
+        // Links can be opened many times a second, so only news is worth a warning.
+        if before.is_none_or(|(known, _)| known != other.release)
+            && let Some(difference) = validate::engines_differ(&state.node_info, other)
+        {
+            tracing::warn!(%difference, "two nodes run different builds of SQLite");
         }
     }
 
@@ -276,7 +283,6 @@ impl Shared {
             .classify(&call, with_timeout(limit, called));
         let listener = called.await.map_err(failed)?;
         self.record_release(&listener);
-        warn_if_engines_differ(&us, &listener, call.lane);
         self.register_link((reading, writing), address.clone(), call.lane, permit)
     }
 }
@@ -284,16 +290,6 @@ impl Shared {
 /// Completes when the transport is closed or dropped.
 pub(crate) async fn wait_for_close(closed: &mut watch::Receiver<bool>) {
     closed.wait_for(|closed| *closed).await.ok();
-}
-
-/// Logs a warning if the two nodes have different SQLite builds. To limit repetition, it does so
-/// only for connections that replicate log entries ([`Lane::Append`]).
-pub(crate) fn warn_if_engines_differ(us: &NodeInfo, other: &NodeInfo, lane: Lane) {
-    if lane == Lane::Append
-        && let Some(difference) = validate::engines_differ(us, other)
-    {
-        tracing::warn!(%difference, "two nodes run different builds of SQLite");
-    }
 }
 
 /// Runs `work`, and fails with a timeout error after `limit`.
