@@ -24,6 +24,8 @@ pub(crate) struct NodeProcess {
     /// Additional environment variables for every start.
     pub(crate) environment: Vec<(&'static str, OsString)>,
     process: Option<Arc<Watched>>,
+    /// The length of the log before the last start.
+    earlier_log_bytes: usize,
     checkpoints: Option<Checkpoints>,
 }
 
@@ -42,6 +44,7 @@ impl NodeProcess {
             raft: raft.to_owned(),
             environment: Vec::new(),
             process: None,
+            earlier_log_bytes: 0,
             checkpoints: None,
         }
     }
@@ -94,6 +97,7 @@ impl NodeProcess {
             .create(true)
             .append(true)
             .open(self.log_path());
+        self.earlier_log_bytes = self.stderr().len();
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let process = Process::spawn(command.stderr(log.unwrap())).unwrap();
         self.process = Some(Watched::new(self.id, self.log_path(), process));
@@ -126,7 +130,7 @@ impl NodeProcess {
     pub(crate) fn wait_until_joined(&self) {
         until(&format!("node {} has joined", self.id), || {
             let log = self.stderr();
-            let (_, last_run) = log.rsplit_once("starting sqlrep")?;
+            let last_run = &log[self.earlier_log_bytes..];
             let has_joined = last_run.contains("this node is a cluster member");
             has_joined.then_some(())
         });
