@@ -88,7 +88,7 @@ fn values_are_those_that_select_returns() {
         "ALTER TABLE s ADD b ANY DEFAULT '5'; ALTER TABLE s ADD c INT DEFAULT '5';
          ALTER TABLE s ADD d REAL DEFAULT (-(5)); ALTER TABLE s ADD e TEXT DEFAULT word;
          ALTER TABLE s ADD f BLOB DEFAULT x'01'; ALTER TABLE s ADD g TEXT DEFAULT (1.50 -- c\n)",
-        &["alter s to s(a, r, b = '5', c = 5, d = -5.0, e = 'word', f = [1], g = '1.50')"],
+        &["alter s to s(a, r, b = '5', c = 5, d = -5.0, e = 'word', f = [1], g = '1.5')"],
     );
     // The update stores the defaults in the record, which changes no value.
     database.expect("UPDATE s SET a = a", &[]);

@@ -17,9 +17,11 @@ fn open_store(directory: &Path) -> Arc<Store> {
     Store::open(Options::new(disk)).unwrap()
 }
 
-/// Writes rows and stops all nodes. In statement mode, it repeats that until the node `at` has two
-/// of the writes to replay, because the leader's clock can make any write a reset point.
+/// Writes rows and stops all nodes. In statement mode, it kills them until the node `at` has two of
+/// the writes to replay, because the leader's clock can make any write a reset point.
 fn stop_after_writes(cluster: &mut Cluster, at: usize) {
+    cluster.assert_same_checksums();
+    assert!(cluster.nodes[at].stop().success());
     until("the last writes follow the last reset point", || {
         cluster.start_all();
         for _ in 0..3 {
@@ -29,7 +31,10 @@ fn stop_after_writes(cluster: &mut Cluster, at: usize) {
         let status = cluster.nodes[at].status();
         let applied = status["store"]["db_applied_index"].as_u64().unwrap();
         for node in &mut cluster.nodes {
-            assert!(node.stop().success());
+            match mode() {
+                "statement" => node.kill(),
+                _ => assert!(node.stop().success()),
+            }
         }
         let stored = open_store(&cluster.nodes[at].directory).durable().position;
         (mode() != "statement" || stored.unwrap().index + 2 <= applied).then_some(())
@@ -116,7 +121,7 @@ fn check_detects_divergence_and_the_diverged_node_is_repaired() {
             .then_some(())
     });
     assert!(metric(&cluster.nodes[faulty], "in_doubt") >= 1.0);
-    // In statement mode, the shutdown leaves entries after the last reset point, and replaying them
+    // In statement mode, the crash leaves entries after the last reset point, and replaying them
     // compares checksums. In page mode, it leaves no such entries.
     let compared = || metric(&cluster.nodes[faulty], "checksum_mismatches_total") >= 1.0;
     match mode() {
