@@ -87,6 +87,11 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} has an invalid certificate or users file; see /status"
+      - alert: SqlrepUpgradeIncomplete
+        expr: sqlrep_problem{kind="upgrade_incomplete"} == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} waits for other nodes to be upgraded; see /status"
       - alert: SqlrepStaleIndex
         expr: sqlrep_problem{kind="stale_index"} == 1
         annotations:

@@ -310,6 +310,9 @@ impl<M: StateMachine> Membership<M> {
         if !members.peers.contains_key(&node) {
             return Ok(());
         }
+        if members.votes(node) {
+            self.ensure_results()?;
+        }
         // A removed node gets no more entries, so its lease would stall writes.
         let _grants = self.raft.shared.gate.end_leases().await;
         if !members.votes(node) {

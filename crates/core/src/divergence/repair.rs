@@ -85,13 +85,14 @@ impl<M: StateMachine> Integrity<M> {
 
     /// Fetches the leader's state once more. The pause leaves both nodes half of their time.
     async fn follow_by_repair(&self) {
-        let began = Instant::now();
-        let took = match self.repair().await {
-            Ok(()) => began.elapsed(),
-            Err(why) => {
-                tracing::debug!(node = %self.state.node, %why, "repair request failed");
-                Duration::ZERO
-            }
+        let (began, repairs) = (Instant::now(), self.raft.shared.replacer.replaced());
+        if let Err(why) = self.repair().await {
+            tracing::debug!(node = %self.state.node, %why, "repair request failed");
+        }
+        let took = match self.raft.shared.replacer.replaced() > repairs {
+            true => began.elapsed(),
+            // A new leader may have offered a state that is older than this node's.
+            false => Duration::ZERO,
         };
         tokio::time::sleep(took.max(FOLLOW_PAUSE_MIN)).await;
     }

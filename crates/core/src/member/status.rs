@@ -208,7 +208,10 @@ impl<M: StateMachine> Member<M> {
     pub fn distrust_reason(&self) -> Option<String> {
         let trust = self.inner.state.trust.borrow();
         let fault = trust.fault().map(|fault| fault.why.clone());
-        let differs = || "it differs from the leader's state and will be replaced".to_owned();
+        let differs = || match trust.lacks_results() {
+            true => "it is a copy of the leader's until all nodes are upgraded".to_owned(),
+            false => "it differs from the leader's state and will be replaced".to_owned(),
+        };
         let reason = fault.or_else(|| Some(trust.suspicion()?.why.clone()));
         reason.or_else(|| trust.needs_replacement().then(differs))
     }

@@ -29,6 +29,10 @@ impl<M: StateMachine> Member<M> {
         }
         self.announce_stop();
         inner.reads.holder.stop_renewing();
+        if inner.raft.leader_term().is_some() {
+            // If all nodes are stopping, the transfer may leave the cluster without a leader.
+            Box::pin(inner.settle_before_stop()).await;
+        }
         Box::pin(inner.drain_writes()).await;
         Box::pin(inner.settle_before_stop()).await;
         inner.reads.holder.wait_until_expired().await;

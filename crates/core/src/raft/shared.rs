@@ -23,6 +23,10 @@ use tokio::time::Instant;
 /// Timeout for an accepted repair to start.
 const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The same for a node that is in service, whose clients wait meanwhile. The leader may spend two
+/// seconds on a reset point first.
+const SERVING_REPAIR_START_TIMEOUT: Duration = Duration::from_secs(3);
+
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The shared state of one member's Raft tasks.
@@ -96,12 +100,16 @@ impl<S> Default for Snapshots<S> {
 
 impl<M: StateMachine> RaftShared<M> {
     /// Waits until more than `repairs` repairs are complete, until none is needed, or until no
-    /// transfer has been active for `REPAIR_START_TIMEOUT`.
+    /// transfer has been active for a while.
     pub(crate) async fn wait_for_repair(&self, repairs: u64) {
+        let patience = match self.state.serves() {
+            true => SERVING_REPAIR_START_TIMEOUT,
+            false => REPAIR_START_TIMEOUT,
+        };
         let mut since = Instant::now();
         while self.state.trust.borrow().needs_replacement()
             && self.replacer.replaced() == repairs
-            && since.elapsed() < REPAIR_START_TIMEOUT
+            && since.elapsed() < patience
         {
             if self.snapshots.repairs.is_busy() {
                 since = Instant::now();

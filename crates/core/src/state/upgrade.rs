@@ -16,6 +16,8 @@ pub(crate) struct UpgradeView {
     pub earlier: BTreeSet<NodeId>,
     /// Whether a majority of the voters responds, and has this node's engine.
     pub has_majority: bool,
+    /// Whether the results that this node awaits can be only on voters that don't respond.
+    pub is_stuck: bool,
     /// What the upgrade waits for, and what the operator can do about it.
     pub obstacle: Option<String>,
 }

@@ -31,7 +31,7 @@
 mod plan;
 
 use crate::cluster::Membership;
-use crate::peers::{PeerRequest, PeerResponse};
+use crate::peers::{ChangeError, PeerRequest, PeerResponse};
 use crate::state::{Trust, UpgradeView};
 use crate::{NodeId, StateMachine, Term};
 use futures_util::future::join_all;
@@ -83,6 +83,19 @@ impl<M: StateMachine> Membership<M> {
             }
         }
         self.publish_upgrade(UpgradeView::default());
+    }
+
+    /// Fails while this leader lacks results, which a voter might have that is to be removed.
+    pub(super) fn ensure_results(&self) -> Result<(), ChangeError> {
+        if !self.state.trust.borrow().lacks_results() {
+            return Ok(());
+        }
+        let view = self.state.upgrade.view.borrow();
+        Err(match view.obstacle.as_ref().filter(|_| view.is_stuck) {
+            Some(obstacle) => ChangeError::refused(obstacle.clone()),
+            // The caller retries, by when this leader or its successor has the results.
+            None => ChangeError::NotLeader { leader: None },
+        })
     }
 
     fn other_members(&self) -> BTreeSet<NodeId> {

@@ -84,11 +84,16 @@ impl Survey {
         }
     }
 
+    fn is_stuck(&self) -> bool {
+        self.awaits_results && self.has_majority() && self.step() == Step::Wait
+    }
+
     pub(super) fn view(&self) -> UpgradeView {
         let earlier = (self.reports.iter()).filter(|(_, it)| matches!(it, Report::Earlier { .. }));
         let earlier = earlier.map(|(node, _)| *node).collect();
         UpgradeView {
             is_unknown: false,
+            is_stuck: self.is_stuck(),
             obstacle: self.obstacle(&earlier),
             has_majority: !earlier.is_empty() && self.has_majority(),
             earlier,
@@ -96,12 +101,11 @@ impl Survey {
     }
 
     fn obstacle(&self, earlier: &BTreeSet<NodeId>) -> Option<String> {
-        let unreachable = self.unreachable_voters();
-        if self.awaits_results && self.has_majority() && self.step() == Step::Wait {
+        if self.is_stuck() {
             return Some(format!(
                 "the results of the last writes before the upgrade may exist only on {}; start it, \
                  or run the previous release on another voter once more",
-                list(&unreachable)
+                list(&self.unreachable_voters())
             ));
         }
         if earlier.is_empty() {

@@ -236,9 +236,33 @@ fn entries_are_replayed_only_if_no_voter_has_their_results() {
         assert!(ready.is_err());
         let problems = busy.node(0).admin().monitor().unwrap().own_problems();
         assert!((problems.iter()).any(|it| it.message.contains("may exist only on node 3")));
+        let missing = sqlrep_core::NodeId::new(3).unwrap();
+        let removed = busy.node(0).admin().remove(missing, LIMIT).await;
+        assert!(removed.unwrap_err().to_string().contains("only on node 3"));
         busy.restart(2, Rules::default()).await;
         busy.check_rows().await;
     });
+}
+
+fn nodes_that_stop_together_leave_nothing_to_replay() {
+    for seed in 0..12 {
+        simulated(async || {
+            let mut busy = Busy::start(seed, 3, Rules::default()).await;
+            let nodes = (0..).zip(&mut busy.nodes).map(async |(at, node)| {
+                sleep(Duration::from_millis((seed + at) % 3 * seed)).await;
+                Box::pin(node.take().unwrap().stop()).await;
+            });
+            futures_util::future::join_all(nodes).await;
+            busy.writers.iter_mut().for_each(JoinSet::abort_all);
+            let mut most = 0;
+            for at in 0..3 {
+                busy.launch(at, Rules::default()).await;
+                most = busy.local_rows(at).await.max(most);
+                busy.crash(at).await;
+            }
+            assert!(most >= busy.acknowledged(), "seed {seed}");
+        });
+    }
 }
 
 /// A node that starts alone can't commit, so it shows only what its checkpoint has.
@@ -269,4 +293,5 @@ test_in_mode!(
     writes_resume_if_the_last_earlier_node_is_removed,
     entries_are_replayed_only_if_no_voter_has_their_results,
     a_graceful_stop_of_all_nodes_leaves_nothing_to_replay,
+    nodes_that_stop_together_leave_nothing_to_replay,
 );
