@@ -85,7 +85,7 @@ const WIRE: Suite = Suite {
 const ADDRESSES: [&str; 3] = ["localhost:9001", "localhost:9002", "localhost:9003"];
 
 /// The expected failures: a part of the test name, and the reason.
-const EXPECTED_FAILURES: [(&str, &str); 8] = [
+const EXPECTED_FAILURES: [(&str, &str); 9] = [
     (
         "test_add_remove_round_trip_against_running_node",
         NO_FIXTURE,
@@ -106,6 +106,10 @@ const EXPECTED_FAILURES: [(&str, &str); 8] = [
         FAILS_ON_DQLITE,
     ),
     ("get_table_options", FAILS_ON_DQLITE),
+    (
+        "test_negative_zero_normalises_to_positive_zero_on_server",
+        "SQLite keeps the sign of a negative zero since 3.55.0",
+    ),
 ];
 
 const FAILS_ON_DQLITE: &str = "the test fails on dqlite 1.11.1 too";
