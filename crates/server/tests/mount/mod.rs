@@ -35,6 +35,9 @@ fn mount_in_a_long_path_is_private_and_survives_a_restart() {
     mount.reads = MountReads::Local;
     for (rows, mode) in [(0, 0o600), (1, 0o660)] {
         with_server(mounting(directory.path(), mount.clone()), async |_| {
+            // The board is created in the background, before the first client is served.
+            let stream = UnixStream::connect(&socket).await.unwrap();
+            let mut client = Client::connect(stream, hello(1)).await.unwrap();
             let marker = read_marker();
             let files = [&marker.path, &marker.socket, &board::path(&marker.socket)];
             assert_eq!(files.map(|file| permissions(file)), [mode; 3]);
@@ -42,8 +45,6 @@ fn mount_in_a_long_path_is_private_and_survives_a_restart() {
                 (marker.level, marker.cache_mib),
                 (Level::Local, [64, 5][rows])
             );
-            let stream = UnixStream::connect(&socket).await.unwrap();
-            let mut client = Client::connect(stream, hello(1)).await.unwrap();
             client.begin_writing().await.unwrap();
             let sql = "CREATE TABLE IF NOT EXISTS t (x); INSERT INTO t VALUES (1)";
             let change = client.image.execute(sql).unwrap();
