@@ -39,6 +39,7 @@ mod opener;
 mod owner;
 mod place;
 mod probe;
+mod program;
 mod sizes;
 mod view;
 mod volume;

@@ -1,8 +1,5 @@
-//! What `/proc` shows about a thread that opens the database, and the end of its process.
+//! What `/proc` shows about a thread that opens the database.
 
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use sqlrep_pages_wire::singleton::GENERATION_VARIABLE;
 
 fn read(thread: u32, file: &str) -> Option<String> {
@@ -19,26 +16,10 @@ pub(crate) fn process_of(thread: u32) -> Option<(u32, String)> {
     Some((process, read(process, "comm")?.trim_end().to_owned()))
 }
 
-fn parent_of(process: u32) -> Option<u32> {
+pub(crate) fn parent_of(process: u32) -> Option<u32> {
     let status = read(process, "status")?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
     parent.trim().parse().ok()
-}
-
-/// Kills a process that the daemon's command has started, or that command itself.
-pub(crate) fn kill_if_descendant(process: u32) {
-    let mut ancestors = std::iter::successors(parent_of(process), |it| parent_of(*it));
-    if !ancestors.any(|ancestor| ancestor == std::process::id()) {
-        tracing::error!(
-            process,
-            "restart the program, because it may read stale rows"
-        );
-        return;
-    }
-    match kill(Pid::from_raw(process.cast_signed()), Signal::SIGKILL) {
-        Ok(()) | Err(Errno::ESRCH) => {}
-        Err(error) => tracing::error!(process, %error, "failed to kill the program"),
-    }
 }
 
 /// Returns the generation that a process has inherited. One that has outlived its instance must not

@@ -3,8 +3,12 @@
 //!
 //! Such a view holds the cluster's writer for as long as that lock. The writer can still be lost,
 //! so a thread regularly compares the view's state with the cluster's, and obtains the writer
-//! again. If the states differ or can't be compared, no request is left to fail. The mount is then
-//! disabled, and the process is killed if the daemon has started it.
+//! again. No request is left to fail, so the process is paused while that check is overdue. If the
+//! states differ or can't be compared, the process is killed, and the mount is disabled.
+//!
+//! After a partition or a hang, the pause precedes any other write, which has to wait for an
+//! election or for the end of the hold's lease. If the writer is released at once, as by a node
+//! that stops or by a load, the process can read its cache until the next check is overdue.
 //!
 //! SQLite also takes the exclusive lock to close its WAL, which must not compete with writers:
 //!
@@ -23,10 +27,13 @@ use std::time::{Duration, Instant};
 use sqlrep_extension::Error;
 
 use super::{Index, Lock, Result, View};
-use crate::opener::kill_if_descendant;
 
 /// The longest wait for another transaction, where SQLite's busy handler can't retry.
 const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Time after which a check is overdue. With the interval between two checks, it is shorter than
+/// the leader's lease, and than the lease of a hold.
+const CHECK_MAX: Duration = Duration::from_millis(250);
 
 impl<I: Index> View<I> {
     /// Obtains the writer for the lock with which SQLite enters exclusive mode.
@@ -78,8 +85,11 @@ impl<I: Index> View<I> {
         if !self.pages.is_exclusive() {
             return;
         }
-        match self.renew_exclusion() {
-            Ok(()) => {}
+        let program = self.program.clone();
+        match program.pause_if_slow(CHECK_MAX, || self.renew_exclusion()) {
+            Ok(()) => program.resume(),
+            // The transaction that has the writer may still roll back.
+            Err(Error::Busy) => program.pause(),
             Err(Error::Outdated) => self.stop_program("the database has changed"),
             Err(error) => self.stop_program(&format!("the database may have changed ({error})")),
         }
@@ -88,8 +98,8 @@ impl<I: Index> View<I> {
     fn renew_exclusion(&mut self) -> Result<()> {
         self.pages.refresh_base()?;
         match self.pages.exclude(PATIENCE) {
-            result @ (Ok(()) | Err(Error::Unavailable(_))) => result,
-            // A transaction that has the writer may still roll back.
+            result @ (Ok(()) | Err(Error::Busy | Error::Unavailable(_))) => result,
+            // A cluster that rejects writes, as with a full disk, still has the same state.
             Err(error) => {
                 tracing::warn!(%error, "failed to renew an exclusive lock; retrying");
                 self.pages.refresh_base()
@@ -102,9 +112,7 @@ impl<I: Index> View<I> {
         self.disable(&format!(
             "a connection with locking_mode=EXCLUSIVE has lost its lock, and {reason}"
         ));
-        if let Some(process) = self.application {
-            kill_if_descendant(process);
-        }
+        self.program.kill();
         self.end();
         // A pending request would otherwise wait for another pin, and delay the process's exit.
         self.has_failed = true;

@@ -33,6 +33,7 @@ use sqlrep_extension::direct::{Connection, Scratch};
 use sqlrep_file_format::wal_index::IndexHeader;
 use sqlrep_pages_wire::{Level, Marker, State};
 
+use crate::program::Program;
 pub(crate) use files::{available, bytes};
 use line::{Line, Seat};
 pub(crate) use locks::Lock;
@@ -99,8 +100,7 @@ pub(crate) struct Opening {
 pub(crate) struct View<I> {
     shared: Arc<Shared>,
     pages: Connection,
-    /// The ID of the process that has opened the view, if the daemon can see it.
-    application: Option<u32>,
+    program: Arc<Program>,
     index: I,
     wal: Wal,
     /// The rollback journal, which SQLite uses while it tries to leave WAL mode. It has no effect.
@@ -139,8 +139,9 @@ impl<I: Index> View<I> {
     /// open it read-only.
     pub(crate) fn new(shared: Arc<Shared>, index: I, opening: Opening) -> Self {
         let (shape, generation) = (opening.shape, *crate::open_views::lock(&shared.generation));
+        let process = opening.application.as_ref().map(|(process, _)| *process);
         let mut view = Self {
-            application: opening.application.as_ref().map(|(process, _)| *process),
+            program: Arc::new(Program::new(process)),
             pages: Connection::new(shared.marker.clone())
                 .on_behalf_of(opening.application)
                 .with_generation(opening.generation.or(generation)),

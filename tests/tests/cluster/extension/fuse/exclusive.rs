@@ -6,6 +6,8 @@ use rusqlite::{Connection, ffi};
 use serde_json::json;
 use sqlrep_launcher::Process;
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -14,11 +16,13 @@ const EXCLUSIVE: &str = "PRAGMA locking_mode = EXCLUSIVE";
 const READ: &str = "SELECT n FROM counter";
 const INCREMENT: &str = "UPDATE counter SET n = n + 1";
 
-/// Takes the lock with a read, creates a file, and keeps reading for two minutes.
+/// Takes the lock, and then reads for two minutes, creating a file each time. With an empty WAL,
+/// SQLite would ask for the database's size at each read, so the program first writes.
 const READER: &str = "
 import sqlite3, sys, time
 db = sqlite3.connect(sys.argv[1])
 db.execute('PRAGMA locking_mode = EXCLUSIVE')
+db.execute('PRAGMA user_version = 1')
 for _ in range(2400):
     db.execute('SELECT n FROM counter').fetchall()
     open(sys.argv[2], 'w').close()
@@ -63,6 +67,16 @@ fn start_reader(cluster: &Mounted, node: usize) -> Daemon {
     let process = Process::spawn(&mut command).unwrap();
     until("the program has read", || ready.exists().then_some(()));
     Daemon { process, path }
+}
+
+/// Runs [`READER`] beside a daemon. Returns it, and the file that it creates after each read.
+fn start_separate_reader(daemon: &Daemon) -> (Process, PathBuf) {
+    let ready = daemon.path.with_extension("ready");
+    let mut command = super::clean_command("python3");
+    command.args(["-c", READER]).args([&daemon.path, &ready]);
+    let reader = Process::spawn(&mut command).unwrap();
+    until("the program has read", || ready.exists().then_some(()));
+    (reader, ready)
 }
 
 fn assert_reader_is_killed(mut daemon: Daemon, reason: &str) {
@@ -208,6 +222,32 @@ fn the_program_is_killed_if_another_writer_got_the_lock() {
 
 #[test]
 #[ignore = "needs FUSE"]
+fn a_separate_program_is_paused_before_another_writer_gets_the_lock() {
+    let mut cluster = start(&[]);
+    let (leader, follower) = cluster.leader_and_follower();
+    let daemon = Daemon::start(&cluster, follower);
+    let (mut reader, ready) = start_separate_reader(&daemon);
+    let status = format!("/proc/{}/status", reader.id());
+    let is_paused = || fs::read_to_string(&status).unwrap().contains("T (stopped)");
+
+    // Without another writer, it continues.
+    cluster.nodes[follower].pause();
+    until("the program is paused", || is_paused().then_some(()));
+    fs::remove_file(&ready).unwrap();
+    cluster.nodes[follower].resume();
+    until("the program reads again", || ready.exists().then_some(()));
+
+    cluster.nodes[follower].pause();
+    cluster.nodes[leader].execute_ok(INCREMENT);
+    assert!(is_paused());
+    fs::remove_file(&ready).unwrap();
+    cluster.nodes[follower].resume();
+    let exit = until("the program ends", || reader.try_wait().unwrap());
+    assert_eq!((exit.signal(), ready.exists()), (Some(9), false));
+}
+
+#[test]
+#[ignore = "needs FUSE"]
 fn the_program_is_killed_if_its_node_stays_without_a_quorum() {
     let mut cluster = start(&[]);
     let leader = cluster.leader();
@@ -223,11 +263,7 @@ fn the_program_is_killed_if_its_node_stays_without_a_quorum() {
 fn a_killed_program_or_daemon_frees_the_writer() {
     let cluster = start(&[]);
     let mut daemon = Daemon::start(&cluster, 0);
-    let ready = daemon.path.with_extension("ready");
-    let mut command = super::clean_command("python3");
-    command.args(["-c", READER]).args([&daemon.path, &ready]);
-    let mut reader = Process::spawn(&mut command).unwrap();
-    until("the program has read", || ready.exists().then_some(()));
+    let (mut reader, _) = start_separate_reader(&daemon);
     assert_locked_out(&daemon);
     reader.kill().unwrap();
 
