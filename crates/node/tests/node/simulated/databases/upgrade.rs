@@ -107,6 +107,16 @@ impl Busy {
         self.nodes[at] = Some(self.world.start_one(at).await.unwrap());
     }
 
+    /// Starts three nodes of the earlier release, and upgrades the first two.
+    async fn with_upgraded_majority() -> Self {
+        let mut busy = Self::start(1, 3, Rules::V10).await;
+        for at in 0..2 {
+            busy.stop(at).await;
+            busy.restart(at, Rules::default()).await;
+        }
+        busy
+    }
+
     async fn restart(&mut self, at: usize, rules: Rules) {
         self.launch(at, rules).await;
         Box::pin(self.node(at).ready(LIMIT)).await.unwrap();
@@ -192,11 +202,7 @@ fn a_crash_at_any_time_of_the_switch_only_delays_it() {
 
 fn writes_resume_if_the_upgraded_majority_is_rolled_back() {
     simulated(async || {
-        let mut busy = Busy::start(1, 3, Rules::V10).await;
-        for at in 0..2 {
-            busy.stop(at).await;
-            busy.restart(at, Rules::default()).await;
-        }
+        let mut busy = Busy::with_upgraded_majority().await;
         let problems = busy.node(1).admin().monitor().unwrap().own_problems();
         let expected = "node 3 has an earlier SQLite; writes wait until it is upgraded or removed";
         assert!(problems.iter().any(|it| it.message == expected));
@@ -209,11 +215,7 @@ fn writes_resume_if_the_upgraded_majority_is_rolled_back() {
 
 fn writes_resume_if_the_last_earlier_node_is_removed() {
     simulated(async || {
-        let mut busy = Busy::start(1, 3, Rules::V10).await;
-        for at in 0..2 {
-            busy.stop(at).await;
-            busy.restart(at, Rules::default()).await;
-        }
+        let mut busy = Busy::with_upgraded_majority().await;
         let last = busy.node(2).id();
         busy.crash(2).await;
         busy.node(0).admin().remove(last, LIMIT).await.unwrap();
@@ -244,23 +246,34 @@ fn entries_are_replayed_only_if_no_voter_has_their_results() {
     });
 }
 
+/// A node that stops well before the others lacks their later writes, so it catches up.
 fn nodes_that_stop_together_leave_nothing_to_replay() {
-    for seed in 0..12 {
+    for seed in 0..24 {
         simulated(async || {
             let mut busy = Busy::start(seed, 3, Rules::default()).await;
+            let latency = Duration::from_millis(1 + seed % 4 * 4);
+            busy.world.network.set_latency(latency);
+            busy.wait_for_writes().await;
+            let spacing = seed.saturating_sub(8) * 2;
             let nodes = (0..).zip(&mut busy.nodes).map(async |(at, node)| {
-                sleep(Duration::from_millis((seed + at) % 3 * seed)).await;
+                sleep(Duration::from_millis((seed + at) % 3 * spacing)).await;
                 Box::pin(node.take().unwrap().stop()).await;
             });
             futures_util::future::join_all(nodes).await;
             busy.writers.iter_mut().for_each(JoinSet::abort_all);
-            let mut most = 0;
+
+            // A node that starts alone shows only what its checkpoint has.
+            let mut stored = Vec::new();
             for at in 0..3 {
                 busy.launch(at, Rules::default()).await;
-                most = busy.local_rows(at).await.max(most);
+                stored.push(busy.local_rows(at).await);
                 busy.crash(at).await;
             }
-            assert!(most >= busy.acknowledged(), "seed {seed}");
+            let nodes = busy.world.ready().await;
+            let rows = sum(&nodes, NAMES[0]).await + sum(&nodes, NAMES[1]).await;
+            let complete = stored.iter().filter(|it| **it == rows).count();
+            let least = if spacing == 0 { 3 } else { 2 };
+            assert!(complete >= least, "seed {seed}: {stored:?} of {rows}");
         });
     }
 }
