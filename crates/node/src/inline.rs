@@ -1,6 +1,12 @@
 //! Limits the work that runs on the threads of the async runtime instead of on a worker.
+//!
+//! Such work is usually short, but a single step of SQLite can take seconds, and a disk can hang.
+//!
+//! Invariant (safety rule 52: stalled disks): one client thread is always free for health checks and
+//! other clients, because all kinds of inline work share one count.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 thread_local! {
@@ -10,6 +16,9 @@ thread_local! {
     static IS_CLIENT_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
+/// Number of client threads that are running inline work.
+static OCCUPIED: AtomicUsize = AtomicUsize::new(0);
+
 /// Declares that the calling thread only serves clients, and that its runtime stays responsive
 /// while the thread is blocked. Statements of locking transactions that are usually short then run
 /// on this thread, which is faster. Never call this on a runtime that also runs Raft.
@@ -17,22 +26,45 @@ pub fn mark_client_thread() {
     IS_CLIENT_THREAD.set(true);
 }
 
-/// Returns how many statements may be running inline when a query starts on this thread.
-pub(crate) fn inline_queries_max() -> usize {
-    INLINE_MAX.with(|max| *max)
+/// The permission to block the calling thread. It must be dropped before the next `await`.
+pub(crate) struct Inline {
+    is_counted: bool,
 }
 
-/// Returns how many statements may be running inline when a write starts on this thread.
-pub(crate) fn inline_writes_max() -> usize {
-    match IS_CLIENT_THREAD.get() {
-        true => inline_queries_max(),
-        false => 0,
+impl Inline {
+    /// Returns the permission, unless this is the last free client thread.
+    pub(crate) fn enter() -> Option<Self> {
+        match IS_CLIENT_THREAD.get() {
+            true => Self::enter_client_thread(),
+            false => Some(Self { is_counted: false }),
+        }
+    }
+
+    /// Like [`enter`](Self::enter), for work that must not block a thread which may run Raft.
+    pub(crate) fn enter_client_thread() -> Option<Self> {
+        if !IS_CLIENT_THREAD.get() {
+            return None;
+        }
+        let occupy = |occupied: usize| (occupied < inline_statements_max()).then_some(occupied + 1);
+        OCCUPIED.try_update(Relaxed, Relaxed, occupy).ok()?;
+        Some(Self { is_counted: true })
     }
 }
 
-/// Returns how many queries may run inline at once on the current runtime. An inline query can
-/// block its thread for seconds, so one thread always stays free for health checks and other
-/// clients. A single-threaded runtime has no thread to reserve.
+impl Drop for Inline {
+    fn drop(&mut self) {
+        if self.is_counted {
+            OCCUPIED.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+/// Returns how many statements may be running inline when another starts on this thread.
+pub(crate) fn inline_statements_max() -> usize {
+    INLINE_MAX.with(|max| *max)
+}
+
+/// Leaves one thread of the current runtime free. A single-threaded runtime has none to spare.
 fn inline_max() -> usize {
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {

@@ -6,8 +6,10 @@
 //! client has seen.
 //!
 //! Invariant (safety rule 48: read leases): an entry waits until the counter for linearizable reads
-//! is 0 or its state contains that entry, or until no client can reuse its pin. A worker clears the
-//! counter, because a write to the file can hang (safety rule 52: stalled disks).
+//! is 0 or its state contains that entry, or until no client can reuse its pin.
+//!
+//! Invariant (safety rule 52: stalled disks): an access to a file can hang, so it runs on a worker
+//! or with an [`Inline`] permission, and other tasks wait for it without blocking their threads.
 //!
 //! # Memory ordering
 //!
@@ -24,6 +26,8 @@
 
 use super::reuse::Reuse;
 use super::stopped;
+use crate::inline::Inline;
+use crate::lazy_worker::LazyWorker;
 use crate::machine::Member;
 use sqlrep_core::{EntryId, LogIndex, Term};
 use sqlrep_env::Lock;
@@ -31,10 +35,10 @@ use sqlrep_pages_wire::board;
 use sqlrep_store::{Checksum, Pin, PinKind, Store};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{Ordering, fence};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst, fence};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Interval at which the outdated pins of idle connections are dropped.
@@ -62,33 +66,34 @@ pub(super) type BoardId = u64;
 
 struct Board {
     file: Arc<dyn BoardFile>,
-    /// The two counters in the file, or `None` if writing them has failed.
-    written: Option<[u64; 2]>,
     has_leases: bool,
     /// Whether the node is stopping. The counter stays 0, and open transactions keep their pins.
-    is_retired: bool,
+    is_retired: AtomicBool,
+    /// The two counters in the file, or `None` if writing them has failed.
+    written: Lock<Option<[u64; 2]>>,
     /// The assigned slots, and the pins of their connections.
-    slots: BTreeMap<u32, Option<Arc<Pin>>>,
+    slots: Lock<BTreeMap<u32, Option<Arc<Pin>>>>,
 }
 
 #[derive(Default)]
 struct State {
-    boards: BTreeMap<BoardId, Board>,
     /// The generation and checksum that `counter` stands for, or `None` if pins must not be reused.
     current: Option<(u64, Checksum)>,
     counter: u64,
     /// The position of `current`, while linearizable reads may reuse it.
     leased: Option<EntryId>,
-    /// The newest commit that has been reported to a client.
-    required: LogIndex,
 }
 
 pub(super) struct Boards {
     store: Arc<Store>,
-    state: Lock<State>,
-    /// It may be locked while `state` is, but not the other way around.
+    worker: Arc<LazyWorker>,
+    boards: Lock<BTreeMap<BoardId, Arc<Board>>>,
+    /// Locked during every access to a file. No other lock is held across such an access.
+    state: Arc<Mutex<State>>,
+    /// The index of the newest commit that has been reported to a client.
+    required: AtomicU64,
     reuse: Lock<Reuse>,
-    /// Notified whenever [`State::is_unused`] may have become false.
+    /// Notified whenever [`Boards::is_unused`] may have become false.
     used: Notify,
 }
 
@@ -102,80 +107,130 @@ fn next_counter(counter: u64) -> u64 {
     counter.wrapping_add(0x9e37_79b9_7f4a_7c15)
 }
 
-fn is_idle(file: &dyn BoardFile, slot: u32) -> bool {
-    let mut word = [0; 8];
-    file.read_at(board::slot_offset(slot), &mut word).is_ok() && word == [0; 8]
-}
-
 impl Board {
-    fn write_counter(&mut self, counter: u64, is_leased: bool) {
-        let counter = if self.is_retired { 0 } else { counter };
+    /// Returns whether the file has the counter.
+    fn write_counter(&self, counter: u64, is_leased: bool) -> bool {
+        let counter = counter * u64::from(!self.is_retired.load(SeqCst));
         let counters = [counter, counter * u64::from(is_leased && self.has_leases)];
-        if self.written != Some(counters) {
-            // After a failure, clients notice a change only when their leases expire.
-            let words = counters.map(u64::to_le_bytes);
-            let written = (self.file).write_at(board::COUNTER_OFFSET, words.as_flattened());
-            fence(Ordering::SeqCst);
-            self.written = written.ok().map(|()| counters);
+        if *self.written.lock() == Some(counters) {
+            return true;
         }
+        // After a failure, clients notice a change only when their leases expire.
+        let words = counters.map(u64::to_le_bytes);
+        let written = (self.file).write_at(board::COUNTER_OFFSET, words.as_flattened());
+        fence(SeqCst);
+        *self.written.lock() = written.is_ok().then_some(counters);
+        written.is_ok()
+    }
+
+    fn is_idle(&self, slot: u32) -> bool {
+        let mut word = [0; 8];
+        let read = self.file.read_at(board::slot_offset(slot), &mut word);
+        read.is_ok() && word == [0; 8]
+    }
+
+    fn is_clear(&self) -> bool {
+        let is_zero = *self.written.lock() == Some([0; 2]);
+        is_zero && self.slots.lock().values().all(Option::is_none)
+    }
+
+    /// Assigns the lowest free slot, if there is one.
+    fn take_slot(&self) -> Option<u32> {
+        let slot = {
+            let slots = self.slots.lock();
+            let mut taken = slots.keys().copied();
+            (0..board::SLOTS).find(|slot| taken.next() != Some(*slot))?
+        };
+        // The slot's previous client may have died in a transaction.
+        (self.file.write_at(board::slot_offset(slot), &[0; 8])).ok()?;
+        self.slots.lock().insert(slot, None);
+        Some(slot)
+    }
+
+    /// Drops the pins of other states than `current` whose connections aren't in a transaction.
+    /// Returns whether any such pin remains.
+    fn sweep(&self, current: Option<(u64, Checksum)>) -> bool {
+        let outdated = |(slot, pin): (&u32, &Option<Arc<Pin>>)| {
+            let pin = pin.as_ref().filter(|pin| Some(identity(pin)) != current)?;
+            Some((*slot, pin.clone()))
+        };
+        let outdated = Vec::from_iter(self.slots.lock().iter().filter_map(outdated));
+
+        let mut remains = false;
+        for (slot, pin) in outdated {
+            if !self.is_idle(slot) {
+                remains = true;
+            } else if let Some(kept) = self.slots.lock().get_mut(&slot) {
+                // The connection may have received another pin meanwhile.
+                kept.take_if(|kept| Arc::ptr_eq(kept, &pin));
+            }
+        }
+        remains
     }
 }
 
 impl State {
-    /// Makes a new pin the current state, unless it lacks a commit that has been reported.
-    fn follow(&mut self, pin: &Pin) {
-        let index = pin.end().position.map_or(0, |position| position.index);
-        self.set_current((index >= self.required.0).then(|| identity(pin)));
-    }
-
     fn set_current(&mut self, current: Option<(u64, Checksum)>) {
         if self.current != current {
             (self.current, self.leased) = (current, None);
             self.counter = next_counter(self.counter);
         }
     }
-
-    fn invalidate(&mut self) {
-        self.set_current(None);
-        self.write_counters();
-    }
-
-    /// Writes the counters for `current` to all boards. Returns the value for clients.
-    fn write_counters(&mut self) -> u64 {
-        let counter = self.current.map_or(0, |_| self.counter);
-        let mut is_written = true;
-        for board in self.boards.values_mut() {
-            board.write_counter(counter, self.leased.is_some());
-            is_written &= board.written.is_some();
-        }
-        if is_written { counter } else { 0 }
-    }
-
-    /// Returns whether a change of the database would leave nothing to invalidate or to sweep.
-    fn is_unused(&self) -> bool {
-        let is_clear = |board: &Board| {
-            board.written == Some([0; 2]) && board.slots.values().all(Option::is_none)
-        };
-        self.current.is_none() && self.boards.values().all(is_clear)
-    }
-
-    fn slot(&mut self, board: BoardId, slot: u32) -> Option<&mut Option<Arc<Pin>>> {
-        self.boards.get_mut(&board)?.slots.get_mut(&slot)
-    }
 }
 
 impl Boards {
-    pub(super) fn new(store: Arc<Store>) -> Self {
+    pub(super) fn new(store: Arc<Store>, worker: Arc<LazyWorker>) -> Self {
         Self {
             store,
-            state: Lock::default(),
+            worker,
+            boards: Lock::default(),
+            state: Arc::default(),
+            required: AtomicU64::new(0),
             reuse: Lock::default(),
             used: Notify::new(),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+    fn board(&self, id: BoardId) -> Option<Arc<Board>> {
+        self.boards.lock().get(&id).cloned()
+    }
+
+    fn all(&self) -> Vec<Arc<Board>> {
+        self.boards.lock().values().cloned().collect()
+    }
+
+    /// Runs a job that may access the files, on this thread if that may be blocked.
+    async fn access<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl Fn(&Self, &mut State) -> T + Copy + Send + 'static,
+    ) -> T {
+        loop {
+            let mut state = self.state.clone().lock_owned().await;
+            if let Some(_inline) = Inline::enter() {
+                return job(self, &mut state);
+            }
+            let boards = self.clone();
+            match self.worker.submit(move || job(&boards, &mut state)).await {
+                Some(result) => return result,
+                // The worker's queue is full.
+                None => sleep(SWEEP_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Writes the counters for the current state to all boards. Returns the value for clients.
+    fn write_counters(&self, state: &State) -> u64 {
+        let counter = state.current.map_or(0, |_| state.counter);
+        let mut is_written = true;
+        for board in self.all() {
+            is_written &= board.write_counter(counter, state.leased.is_some());
+        }
+        if is_written { counter } else { 0 }
+    }
+
+    fn invalidate(&self, state: &mut State) {
+        state.set_current(None);
+        self.write_counters(state);
     }
 
     /// Initializes an empty file as a board.
@@ -188,83 +243,100 @@ impl Boards {
         file.write_at(0, &board::initial_contents(id))?;
         let board = Board {
             file,
-            written: Some([0; 2]),
             has_leases,
-            is_retired: false,
-            slots: BTreeMap::new(),
+            is_retired: AtomicBool::new(false),
+            written: Lock::new(Some([0; 2])),
+            slots: Lock::default(),
         };
-        self.state().boards.insert(id, board);
+        self.boards.lock().insert(id, Arc::new(board));
         Ok(id)
     }
 
     /// Ensures that no transaction begins without a request any more.
-    pub(super) fn retire(&self, id: BoardId) {
-        if let Some(board) = self.state().boards.get_mut(&id) {
-            board.is_retired = true;
-            board.write_counter(0, false);
-        }
+    pub(super) async fn retire(self: &Arc<Self>, id: BoardId) {
+        let retire = move |boards: &Self, _: &mut State| {
+            if let Some(board) = boards.board(id) {
+                board.is_retired.store(true, SeqCst);
+                board.write_counter(0, false);
+            }
+        };
+        self.access(retire).await;
     }
 
     /// Returns whether the client of a slot is in a transaction.
-    pub(super) fn is_active(&self, board: BoardId, slot: u32) -> bool {
-        (self.state().boards.get(&board)).is_some_and(|board| !is_idle(&*board.file, slot))
+    pub(super) async fn is_active(self: &Arc<Self>, id: BoardId, slot: u32) -> bool {
+        self.access(move |boards, _| boards.board(id).is_some_and(|it| !it.is_idle(slot)))
+            .await
+    }
+
+    /// Returns whether a change of the database would leave nothing to invalidate or to sweep.
+    async fn is_unused(&self) -> bool {
+        let state = self.state.lock().await;
+        state.current.is_none() && self.all().iter().all(|board| board.is_clear())
     }
 
     /// Waits until a client may depend on the board.
     async fn wait_until_used(&self) {
         // Created first, so that it receives a notification that follows the check.
         let used = self.used.notified();
-        if self.state().is_unused() {
+        if self.is_unused().await {
             used.await;
         }
     }
 
-    fn pin_and_follow(&self, state: &mut State) -> Pin {
+    /// Makes a new pin the current state, unless it lacks a commit that has been reported.
+    fn pin_and_follow(&self, state: &mut State) -> Arc<Pin> {
         let pin = self.store.pin(PinKind::Sql);
-        state.follow(&pin);
+        let index = pin.end().position.map_or(0, |position| position.index);
+        state.set_current((index >= self.required().0).then(|| identity(&pin)));
         self.used.notify_waiters();
-        pin
+        Arc::new(pin)
     }
 
     /// Pins the newest state, and returns the counter that stands for it.
-    pub(super) fn pin_newest(&self) -> (Arc<Pin>, u64) {
-        let mut state = self.state();
-        let pin = self.pin_and_follow(&mut state);
-        (Arc::new(pin), state.write_counters())
+    pub(super) async fn pin_newest(self: &Arc<Self>) -> (Arc<Pin>, u64) {
+        if self.boards.lock().is_empty() {
+            return (Arc::new(self.store.pin(PinKind::Sql)), 0);
+        }
+        self.access(|boards, state| (boards.pin_and_follow(state), boards.write_counters(state)))
+            .await
     }
 
     /// Like [`pin_newest`](Self::pin_newest), after a linearizable permit for which the node's read
-    /// lease had `remaining` time left. The entry `applied` was applied before this call.
-    pub(super) fn pin_under_lease(
-        &self,
+    /// lease has `remaining` time left. The entry `applied` was applied before this call.
+    pub(super) async fn pin_under_lease(
+        self: &Arc<Self>,
         remaining: Duration,
         applied: Option<EntryId>,
     ) -> (Arc<Pin>, u64) {
-        let mut state = self.state();
-        let pin = self.pin_and_follow(&mut state);
-        let position = pin.end().position.map(|position| EntryId {
-            term: Term(position.term),
-            index: LogIndex(position.index),
-        });
-        let position = position.max(applied);
-        let reused_until = self.reuse.lock().until;
-        let is_leased = remaining >= board::LEASE && self.reuse.lock().offer(position);
-        if is_leased {
-            state.leased = position;
-        }
-        let counter = state.write_counters();
-        self.record_offer(&state);
-        if !is_leased || counter == 0 {
-            self.reuse.lock().until = reused_until;
-            return (Arc::new(pin), 0);
-        }
-        (Arc::new(pin), counter)
+        let pin = move |boards: &Self, state: &mut State| {
+            let pin = boards.pin_and_follow(state);
+            let position = pin.end().position.map(|position| EntryId {
+                term: Term(position.term),
+                index: LogIndex(position.index),
+            });
+            let position = position.max(applied);
+
+            let reused_until = boards.reuse.lock().until;
+            let is_leased = remaining >= board::LEASE && boards.reuse.lock().offer(position);
+            if is_leased {
+                state.leased = position;
+            }
+            let counter = boards.write_counters(state);
+            boards.record_offer(state);
+            if !is_leased || counter == 0 {
+                boards.reuse.lock().until = reused_until;
+                return (pin, 0);
+            }
+            (pin, counter)
+        };
+        self.access(pin).await
     }
 
     /// Records what the boards offer to linearizable reads. Returns false if that is unknown,
     /// because a write has failed.
     fn record_offer(&self, state: &State) -> bool {
-        let is_known = state.boards.values().all(|board| board.written.is_some());
+        let is_known = self.all().iter().all(|it| it.written.lock().is_some());
         if is_known {
             self.reuse.lock().offered = state.leased;
         }
@@ -280,65 +352,63 @@ impl Boards {
     }
 
     /// Withdraws the offer of a state that lacks the frontier. Returns false if a board can't be
-    /// written.
-    pub(super) fn withdraw_outdated(&self) -> bool {
-        let mut state = self.state();
-        let frontier = self.reuse.lock().frontier;
-        state.leased.take_if(|leased| Some(*leased) < frontier);
-        state.write_counters();
-        self.record_offer(&state)
+    /// written. It always uses the worker, because Raft's thread calls it.
+    pub(super) async fn withdraw_outdated(self: Arc<Self>) -> bool {
+        let (mut state, boards) = (self.state.clone().lock_owned().await, self.clone());
+        let withdrawn = self.worker.submit(move || {
+            let frontier = boards.reuse.lock().frontier;
+            state.leased.take_if(|leased| Some(*leased) < frontier);
+            boards.write_counters(&state);
+            boards.record_offer(&state)
+        });
+        withdrawn.await == Some(true)
     }
 
     /// Stops clients from reusing their pins if the pages have changed. The next pin gets a new
     /// counter, so a board is written only as often as its clients begin to read.
-    fn invalidate_if_outdated(&self) {
-        let mut state = self.state();
-        let (generation, newest) = (self.store.generation(), self.store.committed());
-        let index = newest.position.map_or(0, |position| position.index);
-        if state.current != Some((generation, newest.checksum)) || index < state.required.0 {
-            state.invalidate();
-        }
+    async fn invalidate_if_outdated(self: &Arc<Self>) {
+        let check = |boards: &Self, state: &mut State| {
+            let (generation, newest) = (boards.store.generation(), boards.store.committed());
+            let index = newest.position.map_or(0, |position| position.index);
+            if state.current != Some((generation, newest.checksum)) || index < boards.required().0 {
+                boards.invalidate(state);
+            }
+        };
+        self.access(check).await;
     }
 
     /// Records that no transaction may begin before `index` any more.
-    pub(super) fn require(&self, index: LogIndex) {
-        let mut state = self.state();
-        state.required = state.required.max(index);
-        drop(state);
-        self.invalidate_if_outdated();
-    }
-
-    pub(super) fn required(&self) -> LogIndex {
-        self.state().required
-    }
-
-    /// Assigns the lowest free slot, if there is one.
-    pub(super) fn take_slot(&self, board: BoardId) -> Option<u32> {
-        let mut state = self.state();
-        let board = state.boards.get_mut(&board)?;
-        let mut taken = board.slots.keys().copied();
-        let slot = (0..board::SLOTS).find(|slot| taken.next() != Some(*slot))?;
-        // The slot's previous client may have died in a transaction.
-        board
-            .file
-            .write_at(board::slot_offset(slot), &[0; 8])
-            .ok()?;
-        board.slots.insert(slot, None);
-        Some(slot)
-    }
-
-    pub(super) fn free_slot(&self, board: BoardId, slot: u32) {
-        if let Some(board) = self.state().boards.get_mut(&board) {
-            board.slots.remove(&slot);
+    pub(super) async fn require(self: &Arc<Self>, index: LogIndex) {
+        self.required.fetch_max(index.0, SeqCst);
+        if !self.boards.lock().is_empty() {
+            self.invalidate_if_outdated().await;
         }
     }
 
-    pub(super) fn slot_pin(&self, board: BoardId, slot: u32) -> Option<Arc<Pin>> {
-        self.state().slot(board, slot)?.clone()
+    pub(super) fn required(&self) -> LogIndex {
+        LogIndex(self.required.load(SeqCst))
     }
 
-    pub(super) fn set_slot_pin(&self, board: BoardId, slot: u32, pin: Option<Arc<Pin>>) {
-        if let Some(kept) = self.state().slot(board, slot) {
+    /// Assigns the lowest free slot, if there is one.
+    pub(super) async fn take_slot(self: &Arc<Self>, id: BoardId) -> Option<u32> {
+        self.access(move |boards, _| boards.board(id)?.take_slot())
+            .await
+    }
+
+    pub(super) fn free_slot(&self, id: BoardId, slot: u32) {
+        if let Some(board) = self.board(id) {
+            board.slots.lock().remove(&slot);
+        }
+    }
+
+    pub(super) fn slot_pin(&self, id: BoardId, slot: u32) -> Option<Arc<Pin>> {
+        self.board(id)?.slots.lock().get(&slot)?.clone()
+    }
+
+    pub(super) fn set_slot_pin(&self, id: BoardId, slot: u32, pin: Option<Arc<Pin>>) {
+        if let Some(board) = self.board(id)
+            && let Some(kept) = board.slots.lock().get_mut(&slot)
+        {
             *kept = pin;
             self.used.notify_waiters();
         }
@@ -346,23 +416,9 @@ impl Boards {
 
     /// Drops the outdated pins of the connections that aren't in a transaction. Returns whether any
     /// outdated pin remains.
-    fn sweep(&self, board: BoardId) -> bool {
-        let mut state = self.state();
-        let current = state.current;
-        let Some(Board { file, slots, .. }) = state.boards.get_mut(&board) else {
-            return false;
-        };
-        let mut remains = false;
-        for (slot, pin) in slots {
-            if pin
-                .as_ref()
-                .is_some_and(|pin| Some(identity(pin)) != current)
-            {
-                pin.take_if(|_| is_idle(&**file, *slot));
-                remains |= pin.is_some();
-            }
-        }
-        remains
+    async fn sweep(self: &Arc<Self>, id: BoardId) -> bool {
+        self.access(move |boards, state| boards.board(id).is_some_and(|it| it.sweep(state.current)))
+            .await
     }
 }
 
@@ -379,10 +435,10 @@ pub(super) async fn maintain(
         () = follow_changes(&member, &boards, board) => {}
         () = follow_quarantines(&member, &boards, board) => {}
     }
-    boards.retire(board);
+    boards.retire(board).await;
 }
 
-async fn follow_changes(member: &Member, boards: &Boards, board: BoardId) {
+async fn follow_changes(member: &Member, boards: &Arc<Boards>, board: BoardId) {
     let mut applied = member.applied();
     let mut sweep_at: Option<Instant> = None;
     loop {
@@ -393,24 +449,24 @@ async fn follow_changes(member: &Member, boards: &Boards, board: BoardId) {
         tokio::select! {
             biased;
             () = sleep_until(sweep_at.unwrap_or_else(Instant::now)), if sweep_at.is_some() => {
-                sweep_at = boards.sweep(board).then(|| Instant::now() + SWEEP_INTERVAL);
+                sweep_at = boards.sweep(board).await.then(|| Instant::now() + SWEEP_INTERVAL);
             }
             changed = applied.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                boards.invalidate_if_outdated();
+                boards.invalidate_if_outdated().await;
                 sweep_at.get_or_insert_with(|| Instant::now() + SWEEP_INTERVAL);
             }
         }
     }
 }
 
-async fn follow_quarantines(member: &Member, boards: &Boards, board: BoardId) {
+async fn follow_quarantines(member: &Member, boards: &Arc<Boards>, board: BoardId) {
     loop {
         member.wait_until_out_of_service().await;
-        boards.state().invalidate();
-        boards.sweep(board);
+        boards.access(Boards::invalidate).await;
+        boards.sweep(board).await;
         sleep(SWEEP_INTERVAL).await;
     }
 }

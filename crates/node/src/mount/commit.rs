@@ -214,6 +214,6 @@ impl Mounts {
     pub(super) async fn expose_commit(&self, index: LogIndex, wait_max: Duration) {
         // The commit has succeeded even if this node can't apply it now. Reads then wait for it.
         drop(self.reader.wait_for_index(index, wait_max).await);
-        self.reader.boards.require(index);
+        self.reader.boards.require(index).await;
     }
 }

@@ -23,6 +23,7 @@ use sqlrep_pages_wire::{
     WireError, exclusive,
 };
 use sqlrep_store::{PageNumber, Pin};
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
@@ -81,12 +82,12 @@ fn incompatible(message: impl Into<String>) -> Halt {
 /// `is_open` at that time.
 async fn unless_stopped<T>(
     stopping: &mut watch::Receiver<bool>,
-    is_open: impl FnOnce() -> bool,
+    is_open: impl Future<Output = bool>,
     work: impl Future<Output = Result<T, Halt>>,
 ) -> Result<T, Halt> {
     let is_over = async {
         stopped(stopping).await;
-        if is_open() {
+        if is_open.await {
             sleep(GRACE).await;
         }
     };
@@ -161,7 +162,7 @@ impl Connection {
         mut stopping: watch::Receiver<bool>,
     ) {
         let permit = mount.connections.try_acquire();
-        let first = unless_stopped(&mut stopping, || false, receive(&mut frames));
+        let first = unless_stopped(&mut stopping, ready(false), receive(&mut frames));
         let first = timeout(HELLO_WAIT_MAX, first)
             .await
             .unwrap_or(Err(Halt::Closed));
@@ -178,12 +179,12 @@ impl Connection {
             Ok(Opening::Hello(hello, generation)) => (hello, generation, false),
             other => {
                 let served = async { serve_once(&mount, &mut frames, other?).await };
-                let result = unless_stopped(&mut stopping, || false, served).await;
+                let result = unless_stopped(&mut stopping, ready(false), served).await;
                 respond(&mut frames, result).await;
                 return;
             }
         };
-        let mut connection = Self::open(mount.clone(), hello, generation);
+        let mut connection = Self::open(mount.clone(), hello, generation).await;
         let mut result = connection.welcome(is_earlier).map(|it| Some(it.into()));
         while respond(&mut frames, result).await {
             result = connection.handle_next(&mut frames, &mut stopping).await;
@@ -191,7 +192,7 @@ impl Connection {
         connection.claim.release().await;
     }
 
-    fn open(mount: Arc<Mount>, hello: Hello, generation: Option<u64>) -> Self {
+    async fn open(mount: Arc<Mount>, hello: Hello, generation: Option<u64>) -> Self {
         let mounts = mount.mounts.clone();
         mounts.node.connections.fetch_add(1, Ordering::Relaxed);
         if let Some(record) = &mount.options.record {
@@ -199,22 +200,24 @@ impl Connection {
         }
         let client = Arc::new(Client::new(&hello, generation, mounts.peers.node));
         let board = mount.board.filter(|_| hello.wants_slot);
-        let slot = board.and_then(|board| Some((board, mounts.reader.boards.take_slot(board)?)));
         let line = mount.line.clone().unwrap_or_default();
-        Self {
+        let mut connection = Self {
             claim: Claim::new(mounts.clone(), client.clone(), line),
             mount,
             mounts,
             client,
             expected_cluster: Some(hello.cluster).filter(|cluster| !cluster.is_empty()),
-            pin: match slot {
-                Some((board, slot)) => PinOwner::Slot(board, slot),
-                None => PinOwner::Connection(None),
-            },
+            pin: PinOwner::Connection(None),
             written: Written::default(),
             predecessor: None,
             earlier: None,
+        };
+        if let Some(board) = board
+            && let Some(slot) = connection.mounts.reader.boards.take_slot(board).await
+        {
+            connection.pin = PinOwner::Slot(board, slot);
         }
+        connection
     }
 
     fn welcome(&mut self, is_earlier: bool) -> Result<Response, Halt> {
@@ -266,8 +269,9 @@ impl Connection {
         frames: &mut Frames,
         stopping: &mut watch::Receiver<bool>,
     ) -> Result<Option<AnyResponse>, Halt> {
+        let request = unless_stopped(stopping, self.transaction_test(), receive(frames)).await?;
         let is_open = self.transaction_test();
-        match unless_stopped(stopping, &is_open, receive(frames)).await? {
+        match request {
             AnyRequest::Common(request) => {
                 let response = self.handle(request, frames, stopping, is_open).await?;
                 Ok(response.map(AnyResponse::Common))
@@ -286,7 +290,7 @@ impl Connection {
             AnyRequest::Exclude(base) => {
                 // The client repeats this request, which must not delay a shutdown.
                 let exclude = Box::pin(self.exclude(frames, base));
-                let response = unless_stopped(stopping, || false, exclude).await?;
+                let response = unless_stopped(stopping, ready(false), exclude).await?;
                 Ok(Some(response.into()))
             }
             AnyRequest::Hashes(request) => {
@@ -318,7 +322,7 @@ impl Connection {
         request: Request,
         frames: &mut Frames,
         stopping: &mut watch::Receiver<bool>,
-        is_open: impl Fn() -> bool,
+        is_open: impl Future<Output = bool>,
     ) -> Result<Option<Response>, Halt> {
         let (wait_max, has_writer) = (self.client.wait_max, self.claim.has_writer());
         match request {
@@ -330,7 +334,7 @@ impl Connection {
             Request::Status => return Ok(Some(self.status(frames.files.is_some()))),
             Request::Begin { level, since } => {
                 let begin = self.begin(level, since);
-                return unless_stopped(stopping, || has_writer, begin)
+                return unless_stopped(stopping, ready(has_writer), begin)
                     .await
                     .map(Some);
             }
@@ -380,18 +384,18 @@ impl Connection {
 
     /// Returns a test of whether a transaction is open, for a node that has begun to stop. A client
     /// with a slot begins and ends transactions without a request.
-    fn transaction_test(&self) -> impl Fn() -> bool + use<> {
+    fn transaction_test(&self) -> impl Future<Output = bool> + use<> {
         let is_known = self.claim.has_writer() || matches!(self.pin, PinOwner::Connection(Some(_)));
         let slot = match self.pin {
             PinOwner::Slot(board, slot) => Some((self.mounts.reader.boards.clone(), board, slot)),
             PinOwner::Connection(_) => None,
         };
-        move || {
-            is_known
-                || slot.as_ref().is_some_and(|(boards, board, slot)| {
-                    boards.retire(*board);
-                    boards.is_active(*board, *slot)
-                })
+        async move {
+            let Some((boards, board, slot)) = slot.filter(|_| !is_known) else {
+                return is_known;
+            };
+            boards.retire(board).await;
+            boards.is_active(board, slot).await
         }
     }
 
@@ -471,7 +475,7 @@ impl Connection {
                     .reader
                     .wait_for_index(LogIndex(state.index), wait_max)
                     .await?;
-                let (newest, _) = mounts.reader.boards.pin_newest();
+                let (newest, _) = mounts.reader.boards.pin_newest().await;
                 let pin = Some(newest).filter(fits).ok_or_else(snapshot_lost)?;
                 self.set_pin(Some(pin.clone()));
                 pin

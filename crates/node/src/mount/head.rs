@@ -2,10 +2,11 @@
 
 use super::holds::PendingCommit;
 use super::state::Mounts;
+use crate::inline::Inline;
 use bytes::Bytes;
 use sqlrep_pages_wire::chain::Undecided;
 use sqlrep_pages_wire::{CommitKey, IMAGE_BYTES_MAX, Pages, State};
-use sqlrep_store::{PageCount, PageNumber, Pin, page_hash};
+use sqlrep_store::{PageCount, PageNumber, Pin, PinKind, page_hash};
 use sqlrep_wal_sm::{PageChunk, is_routine_header};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(super) struct Head {
 impl Head {
     /// Returns the database after the first commit of a chain, if another commit may follow it.
     pub(super) fn begin(commit: &PendingCommit, mounts: &Mounts) -> Option<Self> {
-        let (pin, _) = mounts.reader.boards.pin_newest();
+        let pin = Arc::new(mounts.storage.store().pin(PinKind::Sql));
         let durable = Self {
             checksum: pin.end().checksum.0,
             size: pin.end().pages,
@@ -47,6 +48,8 @@ impl Head {
         if !is_small || commit.terms.header.base_checksum != self.checksum {
             return None;
         }
+        // Earlier pages and their hashes may have to be read from the disk.
+        let _inline = Inline::enter()?;
         let PageChunk { numbers, images } = commit.pages.chunk(0).ok()?;
         let page_bytes = self.pin.page_size().bytes() as usize;
         let size = PageCount(commit.terms.header.size);

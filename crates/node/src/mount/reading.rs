@@ -4,7 +4,8 @@ use super::boards::Boards;
 use super::shared_cache::{CacheMemory, SharedCache};
 use super::unavailable;
 use super::workers::PageWorkers;
-use crate::inline::inline_writes_max;
+use crate::inline::Inline;
+use crate::lazy_worker::LazyWorker;
 use crate::machine::Member;
 use crate::requests::{InitialDataGate, handle_read_failure};
 use crate::storage::Storage;
@@ -15,7 +16,7 @@ use sqlrep_pages_wire::{
     CHANGED_PAGES_MAX, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Pages, Pinned, State,
 };
 use sqlrep_store::{Checksum, EntryEnd, PageNumber, Pin, Store, StoreError};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -67,8 +68,6 @@ pub(super) struct PageReader {
     gate: Arc<InitialDataGate>,
     workers: Arc<PageWorkers>,
     pub(super) boards: Arc<Boards>,
-    /// Number of reads that are running on the threads of their connections.
-    inline_reads: AtomicUsize,
     /// A random number that distinguishes this process's generations from those before a restart.
     boot: u64,
     /// One more than the last generation that a linearizable read has found to be current.
@@ -83,6 +82,7 @@ impl PageReader {
         storage: &Storage,
         gate: Arc<InitialDataGate>,
         workers: Arc<PageWorkers>,
+        board_worker: Arc<LazyWorker>,
         lease_misses: Arc<AtomicU64>,
     ) -> Self {
         Self {
@@ -90,8 +90,7 @@ impl PageReader {
             store: storage.store().clone(),
             gate,
             workers,
-            boards: Arc::new(Boards::new(storage.store().clone())),
-            inline_reads: AtomicUsize::new(0),
+            boards: Arc::new(Boards::new(storage.store().clone(), board_worker)),
             boot: storage.env().entropy.next(),
             current_generation: AtomicU64::new(0),
             cache: OnceLock::new(),
@@ -203,11 +202,14 @@ impl PageReader {
             let remaining = remaining.map_err(unavailable)?;
             (self.lease_misses).fetch_add(remaining.is_zero().into(), Ordering::Relaxed);
             let applied = self.applied();
-            (applied, self.boards.pin_under_lease(remaining, applied))
+            (
+                applied,
+                self.boards.pin_under_lease(remaining, applied).await,
+            )
         } else {
             let permit = self.member.permit(level, bound).await;
             permit.map_err(unavailable)?;
-            (self.applied(), self.boards.pin_newest())
+            (self.applied(), self.boards.pin_newest().await)
         };
         current.fetch_max(generation, Ordering::AcqRel);
         self.check_in_service(wait_max).await?;
@@ -318,13 +320,10 @@ impl PageReader {
             return Ok(Pages::default());
         }
         // A few pages take less time than the switch to a worker, unless the disk hangs.
-        let (running, order) = (&self.inline_reads, Ordering::Relaxed);
-        let enter = |running: usize| (running < inline_writes_max()).then_some(running + 1);
-        let is_few = numbers.len() <= FEW_PAGES_MAX;
-        let read = if is_few && running.try_update(order, order, enter).is_ok() {
-            let read = read_images(pin, numbers);
-            running.fetch_sub(1, order);
-            read
+        let read = if numbers.len() <= FEW_PAGES_MAX
+            && let Some(_inline) = Inline::enter_client_thread()
+        {
+            read_images(pin, numbers)
         } else {
             let pin = pin.clone();
             let read = self.workers.run(move || read_images(&pin, numbers));

@@ -1,8 +1,8 @@
 //! Tracks whether clients may reuse their pins for linearizable reads (safety rule 48: read
 //! leases).
 //!
-//! Raft's thread consults this record for every entry. It is kept apart from the boards, whose lock
-//! is held while their files are written.
+//! Raft's thread consults this record for every entry. It is kept apart from the boards' state,
+//! whose lock is held while their files are written.
 
 use sqlrep_core::EntryId;
 use sqlrep_pages_wire::board;

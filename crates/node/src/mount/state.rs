@@ -15,7 +15,7 @@ use crate::lazy_worker::LazyWorker;
 use crate::peer::Peers;
 use crate::requests::InitialDataGate;
 use crate::storage::Storage;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use sqlrep_core::{EntryId, NodeId};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Latency, LatencyCounts, Lock};
@@ -46,7 +46,7 @@ pub(crate) struct NodeMounts {
     databases: Lock<Vec<Weak<Mounts>>>,
     /// The boards of the databases that are mounted with leases.
     leased: Lock<Vec<Weak<Boards>>>,
-    board_worker: LazyWorker,
+    board_worker: Arc<LazyWorker>,
     is_mounted: OnceLock<()>,
     has_chains: OnceLock<()>,
     /// Each transaction that has had the writer keeps a clone.
@@ -91,7 +91,7 @@ impl NodeMounts {
             workers,
             databases: Lock::default(),
             leased: Lock::default(),
-            board_worker: LazyWorker::new("boards", storage.env().executor.clone()),
+            board_worker: Arc::new(LazyWorker::new("boards", storage.env().executor.clone())),
             is_mounted: OnceLock::new(),
             has_chains: OnceLock::new(),
             writers: Arc::default(),
@@ -115,13 +115,16 @@ impl NodeMounts {
         if let Some(mounts) = databases.iter().filter_map(Weak::upgrade).find(is_same) {
             return mounts;
         }
-        let (gate, workers, misses) = (
+        let reader = PageReader::new(
+            peers.member.clone(),
+            storage,
             self.gate.clone(),
             self.workers.clone(),
+            self.board_worker.clone(),
             self.lease_misses.clone(),
         );
         let mounts = Arc::new(Mounts {
-            reader: PageReader::new(peers.member.clone(), storage, gate, workers, misses),
+            reader,
             peers: peers.clone(),
             storage: storage.clone(),
             node: self.clone(),
@@ -147,12 +150,10 @@ impl NodeMounts {
             }
         }
         let reused_until = reused_until?;
-        let withdrawn = self.board_worker.submit(move || {
-            let failures = outdated.iter().filter(|it| !it.withdraw_outdated());
-            failures.count() == 0
-        });
+        let withdrawals = join_all(outdated.into_iter().map(Boards::withdraw_outdated));
         Some(Box::pin(async move {
-            if timeout_at(reused_until, withdrawn).await != Ok(Some(true)) {
+            let withdrawn = timeout_at(reused_until, withdrawals).await;
+            if !withdrawn.is_ok_and(|all| all.into_iter().all(|is_done| is_done)) {
                 sleep_until(reused_until).await;
             }
         }))

@@ -13,7 +13,7 @@
 //!    leases).
 
 use super::gate::InitialDataGate;
-use crate::inline::inline_queries_max;
+use crate::inline::{Inline, inline_statements_max};
 use crate::peer::{self, PeerRequest, PeerResponse, Peers};
 use crate::timeouts::explain_query_limit;
 use crate::{QUERY_RUN_MAX, QUERY_WAIT_MAX};
@@ -220,9 +220,10 @@ impl Queries {
             ..ReadLimits::default()
         };
         if run_on == RunOn::Caller
+            && let Some(_inline) = Inline::enter()
             && let Some(response) =
                 self.readers
-                    .run_inline_limited(request, &limits, inline_queries_max())
+                    .run_inline_limited(request, &limits, inline_statements_max())
         {
             return response.map_err(|error| handle_read_failure(&self.peers.member, error));
         }

@@ -19,7 +19,7 @@ use super::lock::{LeadingPragmas, lock_writer, lost, session_error};
 use super::read_only::{NeedsWriter, ReadTransaction};
 use super::transaction::{RunResult, Transaction};
 use crate::WRITE_WAIT_MAX;
-use crate::inline::inline_writes_max;
+use crate::inline::{Inline, inline_statements_max};
 use crate::machine::Machine;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{
@@ -181,8 +181,11 @@ impl Transaction for LockingTransaction {
         };
         let pragmas = self.pragmas.prepend_to(&mut request);
         let (inline, text) = (&self.context.inline_writes, RequestText::of(&request));
-        let run_inline = |request| writer.run_inline(request);
-        let ran = match inline.run(text, request, inline_writes_max(), run_inline) {
+        let run_inline = |request| match Inline::enter_client_thread() {
+            Some(_inline) => writer.run_inline(request),
+            None => Err(request),
+        };
+        let ran = match inline.run(text, request, inline_statements_max(), run_inline) {
             Ok(pending) => writer.finish(pending).await,
             Err(request) => writer.run(request).await,
         };

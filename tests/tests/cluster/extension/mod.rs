@@ -13,6 +13,7 @@ mod failures;
 mod fuse;
 mod held;
 mod history;
+mod hung_disk;
 mod imports;
 mod leases;
 mod limits;

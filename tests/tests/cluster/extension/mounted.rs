@@ -28,7 +28,8 @@ impl Mounted {
         Self::mount(cluster)
     }
 
-    fn mount(cluster: Cluster) -> Self {
+    /// Starts the nodes of `cluster` with their mounts, and waits until all are ready.
+    pub(super) fn mount(cluster: Cluster) -> Self {
         let mut cluster = Self(cluster);
         (0..3).for_each(|node| cluster.spawn(node));
         cluster.wait_until_ready();

@@ -45,7 +45,30 @@ static int path_contains(int fd, const char *text) {
     return length > 0 && contains(path, length, text);
 }
 
+/* Blocks an access to a file in the test's directory for as long as the trap's file exists. */
+static void hang(int fd) {
+    if (!is_armed("Hang") || !path_contains(fd, getenv("TRAP_DIRECTORY"))) return;
+    while (access(getenv("TRAP_FILE"), F_OK) == 0) usleep(20 * 1000);
+}
+
+int fsync(int fd) {
+    hang(fd);
+    return syscall(SYS_fsync, fd);
+}
+
+int fdatasync(int fd) {
+    hang(fd);
+    return syscall(SYS_fdatasync, fd);
+}
+
+ssize_t pread64(int fd, void *bytes, size_t length, off64_t offset) {
+    hang(fd);
+    ssize_t (*next)(int, void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pread64");
+    return next(fd, bytes, length, offset);
+}
+
 ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t offset) {
+    hang(fd);
     if (offset >= 1 << 20 && is_armed("Snapshot") && path_contains(fd, "/main.db")) stop();
     ssize_t (*next)(int, const void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pwrite64");
     ssize_t written = next(fd, bytes, length, offset);

@@ -27,6 +27,9 @@ pub(crate) enum Trap {
     /// The node has written an entry with [`MARK`] to its log, and hasn't synced it. This trap is
     /// active only during a [`Hold`].
     Append,
+    /// Every read, write and sync of the node's files blocks while [`trap_file`] exists. The node
+    /// itself isn't paused.
+    Hang,
 }
 
 impl Trap {
@@ -46,6 +49,7 @@ impl Trap {
             ("SQLREP_LOG_LEVEL", level.into()),
             ("TRAP", format!("{self:?}").into()),
             ("TRAP_FILE", trap_file(node).into()),
+            ("TRAP_DIRECTORY", node.directory.parent().unwrap().into()),
             ("TRAP_MARK", MARK.into()),
         ]
     }
@@ -72,8 +76,8 @@ pub(crate) fn is_trapped(node: &NodeProcess) -> bool {
     status.unwrap().contains("State:\tT")
 }
 
-/// Returns the file whose existence activates [`Trap::Append`].
-fn trap_file(node: &NodeProcess) -> PathBuf {
+/// Returns the file whose existence activates [`Trap::Append`] or [`Trap::Hang`].
+pub(crate) fn trap_file(node: &NodeProcess) -> PathBuf {
     node.directory.with_extension("trap")
 }
 
