@@ -193,6 +193,12 @@ pub trait Transport: Send + Sync {
         None
     }
 
+    /// Returns whether `node` tells a restarted member the ages of the idempotency keys.
+    #[doc(hidden)]
+    fn reports_key_ages(&self, _node: NodeId) -> bool {
+        true
+    }
+
     /// Rejects new links and closes existing links.
     fn close(&self);
 }

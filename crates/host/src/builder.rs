@@ -166,6 +166,7 @@ impl Builder {
         }
         kind.settings = key_expiry::switched(kind.settings.as_bytes(), true)?;
         kind.capabilities.key_expiry = true;
+        kind.capabilities.key_ages = true;
         let tls = self.load_secret()?;
         let directory = Directory::lock(&self.directory).await?;
         duties::check_not_superseded(&*directory.disk)?;

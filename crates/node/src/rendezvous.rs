@@ -67,6 +67,7 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     own.users = true;
     own.chains = true;
     own.standbys = true;
+    own.key_ages = true;
     own.retention = true;
     own.retention_ms = options.own_retention().map(|retention| retention.0);
     own.leader_priority = options.leader_priority;

@@ -31,6 +31,9 @@ pub struct Capabilities {
     /// Whether a host can apply the expiry of idempotency keys. A node announces that with `rules`.
     #[doc(hidden)]
     pub key_expiry: bool,
+    /// Whether the node tells a restarted member the ages of the idempotency keys.
+    #[doc(hidden)]
+    pub key_ages: bool,
     /// Whether the node takes the retention of its backup from the cluster's settings.
     #[doc(hidden)]
     pub retention: bool,
@@ -69,6 +72,7 @@ impl Capabilities {
             chains: find("chains").is_some(),
             standbys: find("standbys").is_some(),
             key_expiry: find("expiry").is_some(),
+            key_ages: find("ages").is_some(),
             retention: find("keep").is_some(),
             retention_ms: find("keep").and_then(|value| value.parse().ok()),
             leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
@@ -110,6 +114,7 @@ impl Capabilities {
             self.chains.then(|| "+chains".to_owned()),
             self.standbys.then(|| "+standbys".to_owned()),
             self.key_expiry.then(|| "+expiry".to_owned()),
+            self.key_ages.then(|| "+ages".to_owned()),
             self.retention.then(|| match self.retention_ms {
                 Some(ms) => format!("+keep.{ms}"),
                 None => "+keep".to_owned(),
@@ -141,6 +146,7 @@ mod tests {
             chains: false,
             standbys: false,
             key_expiry: false,
+            key_ages: false,
             retention: false,
             retention_ms: None,
             leader_priority: -2,
@@ -161,6 +167,7 @@ mod tests {
             "v1+chains",
             "v1+standbys",
             "v1+expiry",
+            "v1+ages",
             "v1+keep",
             "v1+keep.0",
             "v1+loads+rules.4",

@@ -255,6 +255,10 @@ impl Transport for TcpTransport {
         Some(self.capabilities_of(node)?.rules.unwrap_or(1))
     }
 
+    fn reports_key_ages(&self, node: NodeId) -> bool {
+        (self.capabilities_of(node)).is_some_and(|peer| peer.key_ages)
+    }
+
     fn close(&self) {
         self.shared.close();
     }

@@ -305,6 +305,7 @@ async fn handle_request<M: StateMachine>(
             let is_usable = inner.state.trust.borrow().may_respond();
             PeerResponse::Applied(inner.state.applied.borrow().filter(|_| is_usable))
         }
+        PeerRequest::KeyAges => PeerResponse::KeyAges(inner.writes.key_ages.lock().report()),
         PeerRequest::Settle => PeerResponse::Applied(inner.settle_for(from).await),
         // `Space(false)` would count as a full disk.
         PeerRequest::Space if inner.membership.declines_leadership() => PeerResponse::Overloaded,

@@ -8,6 +8,7 @@ use crate::state::Key;
 use crate::{Binding, CatalogChange, CatalogError, EntryId, LogIndex, Peer, ReadError, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Number of bytes allowed for the key, entry id or error that accompanies each write of a batch.
@@ -98,6 +99,8 @@ pub(crate) enum PeerRequest {
     Applied,
     /// Asks the leader for a cut, because the caller is stopping. Release 0.1.7 doesn't know it.
     Settle,
+    /// Asks how old the receiver's entries are. Release 0.1.7 doesn't know this request.
+    KeyAges,
 }
 
 /// A response to a [`PeerRequest`].
@@ -137,6 +140,8 @@ pub(crate) enum PeerResponse {
     CatalogChanged(Result<(Binding, EntryId), CatalogError>),
     /// The response to `Applied` and `Settle`, which is `None` without a usable state.
     Applied(Option<EntryId>),
+    /// Pairs of an age, and an index before which all entries have that age.
+    KeyAges(Vec<(Duration, LogIndex)>),
 }
 
 /// A member's report about its state in a checksum comparison.
@@ -175,7 +180,7 @@ impl PeerRequest {
             | Self::Change { .. } => 0,
             Self::Compare { .. } | Self::Repair | Self::Withdraw { .. } => 0,
             Self::Space | Self::Announce { .. } | Self::Voucher(_) | Self::Lease => 0,
-            Self::ChangeCatalog { .. } | Self::Applied | Self::Settle => 0,
+            Self::ChangeCatalog { .. } | Self::Applied | Self::Settle | Self::KeyAges => 0,
             Self::WriteBatch { writes, .. } | Self::DatabaseWriteBatch { writes, .. } => {
                 let bytes = |(request, _): &(Bytes, Key)| BATCH_ITEM_BYTES + request.len();
                 writes.iter().map(bytes).sum()
@@ -208,7 +213,7 @@ impl PeerRequest {
             }
             Self::Compare { .. } | Self::Withdraw { .. } | Self::Space => false,
             Self::Announce { .. } | Self::Voucher(_) | Self::Lease => false,
-            Self::Applied | Self::Settle => false,
+            Self::Applied | Self::Settle | Self::KeyAges => false,
         }
     }
 
@@ -249,7 +254,6 @@ mod tests {
     use crate::state::keys::KeyKind;
     use crate::{ClusterId, DirectoryId, NodeId, Term, codec};
     use proptest::prelude::*;
-    use std::time::Duration;
 
     fn encode_request(message: PeerRequest) -> Vec<u8> {
         codec::encode(&RequestFrame {
@@ -288,6 +292,9 @@ mod tests {
         assert_eq!(encode_request(PeerRequest::Lease), b"\x01\x09\x0e");
         assert_eq!(encode_request(PeerRequest::Applied), b"\x01\x09\x12");
         assert_eq!(encode_request(PeerRequest::Settle), b"\x01\x09\x13");
+        assert_eq!(encode_request(PeerRequest::KeyAges), b"\x01\x09\x14");
+        let ages = PeerResponse::KeyAges(vec![(Duration::new(2, 3), LogIndex(4))]);
+        assert_eq!(encode_response(ages), b"\x01\x09\x11\x01\x02\x03\x04");
         let applied = encode_response(PeerResponse::Applied(None));
         assert_eq!(applied, b"\x01\x09\x10\x00");
         let refusal = encode_response(PeerResponse::Lease(None));

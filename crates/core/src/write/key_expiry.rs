@@ -1,64 +1,74 @@
 //! Proposes the expiry of old idempotency keys, while this node is the leader.
 //!
-//! Keys have no timestamps. A key is at least as old as the time since this process applied its
-//! entry, so every member notes its applied position as its monotonic clock advances. A new leader
-//! therefore already knows the ages, and the time of day has no effect. After a restart, all keys
-//! count as new.
+//! Every member keeps track of the [ages](super::key_ages) of the entries, so a new leader already
+//! knows them. A member that has restarted asks the voters for theirs.
 
+use crate::peers::{PeerRequest, PeerResponse};
 use crate::state::Content;
 use crate::write::Writes;
-use crate::{LogIndex, PeerService, StateMachine};
-use std::collections::VecDeque;
+use crate::{LogIndex, NodeId, PeerService, StateMachine};
+use futures_util::future::join_all;
+use sqlrep_env::Backoff;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// Interval at which the applied position is noted, and the table is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The entries that had been applied at one moment.
-struct Mark {
-    time: Instant,
-    next: LogIndex,
-}
+/// Timeout for a voter's ages.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Determines which entries have reached an age.
-struct Ages {
-    age: Duration,
-    /// The marks that are younger than `age`, oldest first. There is at most one per interval.
-    young: VecDeque<Mark>,
-    /// All earlier entries have reached `age`.
-    old_before: LogIndex,
-}
-
-impl Ages {
-    fn new(age: Duration) -> Self {
-        Self {
-            age,
-            young: VecDeque::new(),
-            old_before: LogIndex(0),
-        }
-    }
-
-    /// Notes that the entries before `next` have been applied by now.
-    fn mark(&mut self, next: LogIndex) {
-        let time = Instant::now();
-        self.young.push_back(Mark { time, next });
-        while let Some(mark) = self.young.pop_front_if(|mark| time - mark.time >= self.age) {
-            self.old_before = mark.next;
-        }
-    }
-}
+/// The delays between two requests. In a rolling restart, the next voter stops soon.
+const RETRIES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 impl<M: StateMachine> Writes<M> {
     /// Keeps the table of client keys from staying full, if the cluster's settings permit that.
     pub(crate) async fn run_key_expiry(self: Arc<Self>, service: Arc<dyn PeerService>) {
-        let mut ages = Ages::new(Duration::from_millis(self.state.settings.key_age_ms));
-        loop {
-            self.state.ticker.next(INTERVAL).await;
-            ages.mark(LogIndex(self.state.next_index()));
-            while self.expire_keys(&*service, ages.old_before).await {}
+        let expire = async {
+            loop {
+                self.state.ticker.next(INTERVAL).await;
+                let next = LogIndex(self.state.next_index());
+                let old_before = self.key_ages.lock().mark(next);
+                while self.expire_keys(&*service, old_before).await {}
+            }
+        };
+        tokio::join!(expire, self.inherit_ages());
+    }
+
+    /// Asks each voter once for its ages, or until this process is as old as a key has to be.
+    async fn inherit_ages(&self) {
+        let started = Instant::now();
+        let mut heard = BTreeSet::from([self.state.node]);
+        let mut retries = RETRIES;
+        while started.elapsed() < Duration::from_millis(self.state.settings.key_age_ms) {
+            let members = self.raft.members();
+            let voters = members.peers.keys().filter(|node| members.votes(**node));
+            let unheard = Vec::from_iter(voters.filter(|node| !heard.contains(node)).copied());
+            if unheard.is_empty() && members.peers.contains_key(&self.state.node) {
+                return;
+            }
+            let requests = unheard.into_iter().map(|node| self.inherit_from(node));
+            heard.extend(join_all(requests).await.into_iter().flatten());
+            sleep(retries.advance()).await;
         }
+    }
+
+    /// Returns `node` if it has responded, so that it needn't be asked again.
+    async fn inherit_from(&self, node: NodeId) -> Option<NodeId> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        // The first call opens the link, whose handshake tells the node's release.
+        let echo = self.peers.call(node, PeerRequest::Echo, deadline);
+        echo.await.ok()?;
+        if self.raft.shared.transport.reports_key_ages(node) {
+            let response = self.peers.call(node, PeerRequest::KeyAges, deadline);
+            let PeerResponse::KeyAges(report) = response.await.ok()? else {
+                return None;
+            };
+            self.key_ages.lock().merge(report);
+        }
+        Some(node)
     }
 
     /// Proposes one step of expiry if it is due. Returns whether the step has been applied.
@@ -86,22 +96,6 @@ impl<M: StateMachine> Writes<M> {
                 tracing::debug!(node = %state.node, %error, "failed to expire keys; retrying");
                 false
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn entry_is_old_once_the_age_has_passed_since_its_mark() {
-        let mut ages = Ages::new(10 * INTERVAL);
-        for second in 0..100_u64 {
-            ages.mark(LogIndex(second + 1));
-            assert_eq!(ages.old_before, LogIndex(second.saturating_sub(9)));
-            assert!(ages.young.len() <= 10);
-            tokio::time::advance(INTERVAL).await;
         }
     }
 }

@@ -17,6 +17,7 @@ mod batcher;
 mod catalog;
 mod copies;
 mod counters;
+mod key_ages;
 mod key_expiry;
 mod load;
 mod ordered;

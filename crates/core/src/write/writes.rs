@@ -19,6 +19,7 @@ use crate::state::keys::KeyOutcome;
 use crate::state::{Done, Key, Keyed, LocalState, QueueResponse};
 use crate::write::attempts::{Attempts, Written};
 use crate::write::copies::CopyAdmission;
+use crate::write::key_ages::KeyAges;
 use crate::write::pending::PendingWrites;
 use crate::write::requests::ResponseOf;
 use crate::write::writers::{Writer, Writers};
@@ -26,6 +27,7 @@ use crate::{
     Binding, Cancellation, DatabaseId, EntryId, IdempotencyKey, NodeId, StateMachine, WriteError,
 };
 use bytes::Bytes;
+use sqlrep_env::Lock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -56,6 +58,7 @@ pub(crate) struct Writes<M: StateMachine> {
     pub(super) copies: CopyAdmission,
     /// Number of gateway keys that this node has generated for forwarded writes.
     gateway_keys: AtomicU64,
+    pub(crate) key_ages: Lock<KeyAges>,
     pub(super) tasks: Tasks,
 }
 
@@ -63,7 +66,9 @@ impl<M: StateMachine> Writes<M> {
     pub(crate) fn new(writers: Arc<Writers<M>>, peers: Arc<Peers<M>>) -> Self {
         let (raft, tasks) = (writers.raft.clone(), writers.tasks.clone());
         let state = raft.state().clone();
+        let key_age = Duration::from_millis(state.settings.key_age_ms);
         Self {
+            key_ages: Lock::new(KeyAges::new(key_age)),
             writers,
             raft,
             state,

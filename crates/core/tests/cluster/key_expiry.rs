@@ -165,6 +165,29 @@ async fn restart_makes_no_key_older_and_replays_an_expiry() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rolling_restart_keeps_the_ages_of_the_keys() {
+    for style in BOTH {
+        let mut cluster = form(3, style).await;
+        for number in 0..100_u64 {
+            if number == 60 || number == 65 {
+                for _ in 0..3 {
+                    let node = cluster.nodes.remove(0);
+                    node.member.stop().await;
+                    let machine = Arc::new(List::on(style, node.machine.durable_state()));
+                    let node = cluster.start_on(node.id.get(), machine, node.log).await;
+                    node.member.catch_up(5 * SECOND).await.unwrap();
+                }
+            }
+            let (leader, name) = (cluster.leader().await, number.to_string());
+            assert!(!keyed(leader, &name, &name).await.unwrap().replayed);
+            let earlier = number.saturating_sub(15).to_string();
+            assert!(keyed(leader, &earlier, &earlier).await.unwrap().replayed);
+            sleep(AGE / 20).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn snapshot_carries_the_expiry_to_a_lagging_member() {
     for style in BOTH {
         let cluster = form(3, style).await;
