@@ -206,7 +206,7 @@ impl Settings {
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: 20_000,
-            backoff: "100ms 200ms 400ms 800ms ...2s".to_owned(),
+            backoff: Some("100ms 200ms 400ms 800ms ...2s".to_owned()),
             // Elections are enabled later, once the node is known not to be quarantined.
             enable_elect: false,
             // See `raft::timers`.

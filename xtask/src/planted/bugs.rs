@@ -30,7 +30,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-pub(super) const BUGS: [(&str, Test); 67] = [
+pub(super) const BUGS: [(&str, Test); 66] = [
     (
         "hash-outlives-its-page",
         within(
@@ -484,19 +484,11 @@ pub(super) const BUGS: [(&str, Test); 67] = [
         ),
     ),
     (
-        "snapshot-acknowledged-before-a-sync",
+        "lease-outlasts-a-suspend",
         within(
             "sqlrep-core",
             "cluster",
-            "snapshots::a_redundant_snapshot_is_acknowledged_only_once_its_entries_are_synced",
-        ),
-    ),
-    (
-        "late-acknowledgement",
-        within(
-            "sqlrep-core",
-            "cluster",
-            "proof::late_acknowledgements_confirm_no_read_of_a_deposed_leader",
+            "proof::a_suspend_ends_the_lease_of_the_leader",
         ),
     ),
     (

@@ -3,7 +3,7 @@
 //! ```text
 //!   join:    learner ─► caught up (a round shorter than an election timeout) ─► voter
 //!   remove:  leader? ─ yes ─► transfer ─► the new leader removes it
-//!                └──── no ──► joint consensus without it ─► removed
+//!                └──── no ──► a membership without it is committed
 //!   rejoin after data loss:  the old member is removed, then the node joins as a new member
 //! ```
 //!
@@ -323,7 +323,8 @@ impl<M: StateMachine> Membership<M> {
         self.commit(Change::RemoveVoter(node), lock).await
     }
 
-    /// Completes a joint-consensus change that a previous leader left unfinished.
+    /// Completes a joint-consensus change that a previous leader left unfinished. Only releases up
+    /// to 0.1.7 use joint consensus to change one voter.
     async fn finish_joint_consensus(&self, lock: &ChangeLock) -> Result<(), ChangeError> {
         let [_, next] = &self.raft.members().voters[..] else {
             return Ok(());

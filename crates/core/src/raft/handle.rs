@@ -3,10 +3,12 @@
 use crate::raft::log::LogAdapter;
 use crate::raft::machine::MachineAdapter;
 use crate::raft::network::Network;
-use crate::raft::{OpenRaft, RaftShared, entry_id, scoped};
+use crate::raft::view::relay_changes;
+use crate::raft::{OpenRaft, RaftShared, TypeConfig, entry_id, scoped};
 use crate::state::LocalState;
 use crate::{EntryId, LogIndex, MemberError, NodeId, Peer, StateMachine, Term};
 use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +17,8 @@ use std::sync::atomic::Ordering;
 pub(crate) struct Raft<M: StateMachine> {
     pub(super) openraft: OpenRaft<M>,
     pub(crate) shared: Arc<RaftShared<M>>,
+    /// Signals the events of [`Self::changes`].
+    pub(super) changed: WatchReceiverOf<TypeConfig, ()>,
 }
 
 impl<M: StateMachine> Clone for Raft<M> {
@@ -22,6 +26,7 @@ impl<M: StateMachine> Clone for Raft<M> {
         Self {
             openraft: self.openraft.clone(),
             shared: self.shared.clone(),
+            changed: self.changed.clone(),
         }
     }
 }
@@ -60,7 +65,12 @@ impl<M: StateMachine> Raft<M> {
             what: fatal.to_string(),
         })?;
         shared.running.store(true, Ordering::Release);
-        Ok(Self { openraft, shared })
+        let changed = relay_changes(openraft.server_metrics());
+        Ok(Self {
+            openraft,
+            shared,
+            changed,
+        })
     }
 
     pub(crate) fn state(&self) -> &Arc<LocalState<M>> {
@@ -83,12 +93,6 @@ impl<M: StateMachine> Raft<M> {
             .collect();
         let formed = self.openraft.initialize(members).await;
         formed.map_err(|error| error.to_string())
-    }
-
-    /// Sets whether this node may start elections.
-    pub(crate) fn enable_elections(&self, enabled: bool) {
-        self.shared.timers.set_may_campaign(enabled);
-        self.openraft.runtime_config().elect(enabled);
     }
 
     /// Starts a leadership transfer to `to`, once all read leases have ended. Returns `false` if

@@ -11,7 +11,7 @@
 //! depends on the member's settings, which this node does not know, so the lease is the minimum
 //! over all profiles (`Settings::lease_duration`). Until it expires there is no other leader, even
 //! if the metrics that report `t` are stale, because newer metrics can only report a later time.
-//! The metrics can overstate `t`, so `Raft::leased` also requires the time that `proof` records.
+//! Their clock stops during a suspend, so `Raft::leased` also checks the time that `proof` records.
 //!
 //! Stale metrics can hide only this node's own actions: a leadership transfer, a vote, or a commit.
 //! These affect other nodes only after a message has left this node, and every such message is
@@ -40,17 +40,32 @@
 //!    either on this node, whose visible state never moves backward, or on a node that was notified
 //!    of the commit. By invariant 3, `at` is not before that entry.
 //!
-//! Metrics from an earlier set of voters remain valid across membership changes. A later set takes
-//! effect only when a quorum of that set has acknowledged its membership entry. That entry was sent
-//! after `t`, so those voters withhold their votes for at least as long. A leader never removes
-//! itself.
+//! Metrics from an earlier set of voters remain valid across membership changes. The majorities of
+//! two consecutive memberships overlap, whether one of them is joint or they differ by one voter.
+//! A further change begins only after a quorum of the previous one has acknowledged its entry. That
+//! entry was sent after `t`, so those voters withhold their votes for at least as long. A read
+//! replica makes the same promise as a voter, so its responses still count after its promotion. A
+//! leader never removes itself.
 //!
 //! A node that has sent no entries or commit index since it started needs no lease. If `at` is in
 //! this term, the term's first entry is committed, so any later leader must have that entry, but no
 //! other node has received it. A single-node cluster therefore does not depend on a clock.
 //!
-//! `vote_guard` keeps the members' promises across a restart, and adds a margin for clock drift. If
-//! no lease is known here, the caller queries Raft's task.
+//! If no lease is known here, the caller queries Raft's task.
+//!
+//! # Who keeps the promise
+//!
+//! `vote_guard` does, because openraft's own lease has exceptions:
+//!
+//! - Openraft lets a voter elect its own leader again at once. That leader may have restarted and
+//!   forgotten its read leases, so `vote_guard` makes no such exception.
+//! - The election of a transfer is exempt in both. It belongs to the term after the one whose lease
+//!   was revoked. A delayed request can't depose a later leader, whose term is at least as high.
+//! - Openraft lets a leader campaign whose transfer has expired, but `timers` prevents that. The
+//!   revoked lease stays revoked until another election ends the term.
+//!
+//! Votes and heartbeats may arrive arbitrarily late. A vote is checked when it leaves the voter,
+//! and a response extends the lease only from the time of its own request.
 
 use crate::raft::TypeConfig;
 use crate::{EntryId, NodeId, Term};

@@ -237,8 +237,8 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
             matches!(cause, Some(StorageError::Purged { .. }))
         };
         match self.read(start..end, self.read_bytes_max).await {
-            // A purge doesn't wait for the last read of a closed stream. An error would stop Raft,
-            // while openraft turns an empty result into a heartbeat.
+            // Openraft delays a purge until its streams have stopped reading. Should a read be late
+            // anyway, an error would stop Raft, while an empty result becomes a heartbeat.
             Err(error) if is_purged(&error) => Ok(Vec::new()),
             read => all_in(read?),
         }

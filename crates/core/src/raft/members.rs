@@ -1,12 +1,12 @@
 //! Reading and changing Raft's effective membership, which may not be committed yet.
 
-use crate::raft::{Raft, TypeConfig, entry_id, node_id};
+use crate::raft::{Membership, Raft, TypeConfig, entry_id, node_id};
 use crate::state::{Cluster, ClusterMember, Members};
 use crate::{EntryId, NodeId, Peer, StateMachine};
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
-use openraft::{ChangeMembers, Instant as _, StoredMembership};
+use openraft::{ChangeMembers, Instant as _};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,9 +68,7 @@ impl Change {
 }
 
 impl<M: StateMachine> Raft<M> {
-    fn stored(
-        &self,
-    ) -> StoredMembership<openraft::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer> {
+    fn stored(&self) -> Membership {
         let metrics = self.openraft.metrics();
         let metrics = metrics.borrow_watched();
         (*metrics.membership_config).clone()

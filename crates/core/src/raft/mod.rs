@@ -14,9 +14,9 @@
 //! `proof` records when a quorum last supported this leader. `lease` checks the leader lease,
 //! `vote_guard` delays votes until leases have ended, and `gate` delays commits for the holders of
 //! read leases. `addresses` holds address overrides, and `timers` drives heartbeats and elections.
-//! `commit_notify` and `standby` reduce the number of messages to followers. `runtime` and
-//! `election_pace` let elections succeed on slow disks. `shared` holds the state that all of these
-//! share.
+//! `commit_notify` and `standby` reduce the number of messages to followers. `election_pace` lets
+//! elections succeed on slow disks, and `runtime` reports panics. `shared` holds the state that all
+//! of these share.
 //!
 //! Node ids are plain `u64` inside openraft and [`NodeId`] outside. An out-of-range id from a peer
 //! is rejected when it is decoded.
@@ -26,13 +26,17 @@
 //! - Entries that conflict with a snapshot are truncated before the snapshot is installed, and a
 //!   purge waits for the installation.
 //! - A leader counts itself toward a quorum only after its own flush, and a follower responds to an
-//!   append only after its flush. Only entries of the current term are committed directly.
+//!   append or a snapshot only after it has flushed the entries that its response names. Only
+//!   entries of the current term are committed directly.
+//! - A read index is confirmed only by responses to requests that were sent after its round began.
 //! - A follower sends one response for each request of a stream, in order.
 //! - Only the responses on append streams and the callbacks of the log advance the commit position,
 //!   and either may be delayed.
 //! - A transfer request that names a third node only ends the receiver's lease for that term.
-//! - The runtime's `timeout` limits only calls to other nodes and the wait for Raft's end. A late
-//!   vote counts only for the election that requested it, and a failed pre-vote ends no election.
+//! - A call to another node is never canceled, and a closed stream is read to its end, so `client`
+//!   and `stream` enforce the time limits. A late vote counts only for the election that requested
+//!   it, and a failed pre-vote ends no election.
+//! - While `elect` is off, only `initialize`, a trigger or a transfer starts an election.
 //! - The state machine may lag: the log is replayed from `applied_state`. Openraft asserts
 //!   `purged <= snapshot <= applied`.
 //! - `ForwardToLeader` means that the entry was never appended, and `LogEntryDiscarded` means that
@@ -112,7 +116,7 @@ openraft::declare_raft_types!(
 );
 
 /// The runtime whose randomness is seeded by [`scoped`].
-pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<runtime::PatientRuntime>;
+pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<runtime::WatchedRuntime>;
 
 pub(crate) type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;

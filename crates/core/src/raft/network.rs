@@ -2,7 +2,6 @@
 //! kind of request on its own lane.
 
 use super::client::{Client, Purpose, Rpc, failed};
-use super::runtime::TIMEOUT_FACTOR;
 use super::snapshot::{self, SnapshotPayload};
 use super::stream::stream;
 use super::wire::{AppendRequest, Ballot, ControlRequest, ControlResponse, ballot_in, transfer_in};
@@ -15,10 +14,14 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::sync::Arc;
+
+/// The factor by which a vote request may exceed the time that openraft suggests, in which a slow
+/// disk can't store a vote. Openraft waits for a call beyond that time.
+const VOTE_TIMEOUT_FACTOR: u32 = 10;
 
 /// The factory for Raft clients.
 pub(crate) struct Network<M: StateMachine> {
@@ -63,14 +66,6 @@ fn vote(response: ControlResponse) -> Rpc<VoteResponse<TypeConfig>> {
     }
 }
 
-/// Like [`vote`], without saying whether the voter's candidate has won. Openraft would take that
-/// for a newer vote than this node's own for the same candidate, and restart its election timer.
-fn pre_vote(response: ControlResponse) -> Rpc<VoteResponse<TypeConfig>> {
-    let mut response = vote(response)?;
-    response.vote.committed = false;
-    Ok(response)
-}
-
 impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
     type SnapshotData = SnapshotPayload<M>;
 
@@ -78,17 +73,18 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let shared = self.shared();
         let request = AppendRequest::out(request, &shared.lease, &shared.state.frontier).await;
         let sent = (request.vote.term, shared.proofs.now());
+        let previous = request.previous;
         let request = ControlRequest::Heartbeat(request);
         let ControlResponse::Heartbeat(beat) = self.heartbeat(request, option.soft_ttl()).await?
         else {
             return mismatch("a heartbeat");
         };
-        let response = convert(beat.into_raft())?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        let response = convert(beat.into_raft(previous))?;
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.shared().proofs.record(self.node(), sent);
         }
         Ok(response)
@@ -98,7 +94,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -114,12 +110,12 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let (guard, term) = (&self.shared().vote_guard, vote_out(&request.vote).term);
-        if !guard.allow_vote(term, request.leadership_transfer) {
+        if !guard.allow_vote(term, request.leadership_transfer_from.is_some()) {
             return Err(failed("the previous leader's lease may still be valid"));
         }
         let request = ControlRequest::Vote(Ballot::out(&request));
         vote(
-            self.call(request, TIMEOUT_FACTOR * option.soft_ttl())
+            self.call(request, VOTE_TIMEOUT_FACTOR * option.soft_ttl())
                 .await?,
         )
     }
@@ -136,7 +132,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
             return Err(failed("this node's disk is too slow to store a vote"));
         }
         let request = ControlRequest::PreVote(Ballot::out(&request));
-        pre_vote(self.call(request, option.soft_ttl()).await?)
+        vote(self.call(request, option.soft_ttl()).await?)
     }
 
     async fn full_snapshot(
@@ -163,20 +159,5 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
             ControlResponse::Transfer(response) => convert(transfer_in(response)),
             _ => mismatch("a leader transfer"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rejected_pre_vote_reports_only_the_term_and_the_candidate() {
-        let rejection = ControlResponse::Vote {
-            vote: vote_out(&RaftVote::new_committed(4, 2)),
-            granted: false,
-            last: None,
-        };
-        assert_eq!(pre_vote(rejection).unwrap().vote, RaftVote::new(4, 2));
     }
 }

@@ -1,12 +1,11 @@
 //! This node's own record of the responses that prove its leadership (safety rule 42: leases).
 //!
 //! A member that accepts a request had seen no later term when that request was *sent*. The
-//! response says nothing about a later time, however late it arrives. Openraft credits a response
-//! to the newest request that ends at the same entry, and its clock stops during a suspend, so
-//! every answer of openraft about the leadership is also checked here.
+//! response says nothing about a later time, however late it arrives. Openraft records the same
+//! times, but its clock stops during a suspend, so every lease is also checked here.
 //!
-//! - Invariant 1: a request gets its [`Stamp`] before it is sent, and a response is recorded with
-//!   the stamp and the term of its own request.
+//! - Invariant 1: the clock is read before a request is sent, and a response is recorded with the
+//!   time and the term of its own request.
 //! - Invariant 2: a response is recorded before openraft sees it, so whenever openraft is right,
 //!   this record agrees without a wait.
 //!
@@ -16,42 +15,25 @@ use crate::state::LeaseClock;
 use crate::{NodeId, Term};
 use sqlrep_env::{Lock, Moment};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::sync::futures::Notified;
 
-/// A point in time. Of two stamps, the greater one was taken later, even within a clock tick.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Stamp {
-    at: Moment,
-    number: u64,
-}
-
-impl Stamp {
-    /// A leader supports itself for as long as openraft reports that it leads.
-    const ALWAYS: Self = Self {
-        at: Moment(Duration::MAX),
-        number: u64::MAX,
-    };
-}
+/// A leader supports itself for as long as openraft reports that it leads.
+const ALWAYS: Moment = Moment(Duration::MAX);
 
 /// The term of a request, and a time before it was sent.
-pub(super) type Sent = (Term, Stamp);
+pub(super) type Sent = (Term, Moment);
 
 pub(crate) struct Proofs {
     node: NodeId,
     clock: LeaseClock,
-    stamps: AtomicU64,
     accepted: Lock<Accepted>,
-    recorded: Notify,
 }
 
 /// The newest request of one term that each member has accepted.
 #[derive(Default)]
 struct Accepted {
     term: Term,
-    by: BTreeMap<u64, Stamp>,
+    by: BTreeMap<u64, Moment>,
 }
 
 impl Proofs {
@@ -59,17 +41,12 @@ impl Proofs {
         Self {
             node,
             clock,
-            stamps: AtomicU64::new(0),
             accepted: Lock::default(),
-            recorded: Notify::new(),
         }
     }
 
-    pub(super) fn now(&self) -> Stamp {
-        Stamp {
-            at: self.clock.now(),
-            number: self.stamps.fetch_add(1, Ordering::SeqCst),
-        }
+    pub(super) fn now(&self) -> Moment {
+        self.clock.now()
     }
 
     /// Records that `member` has accepted this node as its leader in response to a request.
@@ -83,21 +60,14 @@ impl Proofs {
             let newest = accepted.by.entry(member.get()).or_insert(stamp);
             *newest = stamp.max(*newest);
         }
-        drop(accepted);
-        self.recorded.notify_waiters();
-    }
-
-    /// Returns a future that completes at the first record after this call.
-    pub(super) fn next_record(&self) -> Notified<'_> {
-        self.recorded.notified()
     }
 
     /// Returns the latest time at which a majority of each set of `voters` still supported this
     /// node in `term`. A joint membership has two sets.
-    pub(super) fn quorum_time(&self, term: Term, voters: &[BTreeSet<u64>]) -> Option<Stamp> {
+    fn quorum_time(&self, term: Term, voters: &[BTreeSet<u64>]) -> Option<Moment> {
         let accepted = self.accepted.lock();
         let of_voter = |voter: &u64| match *voter == self.node.get() {
-            true => Some(Stamp::ALWAYS),
+            true => Some(ALWAYS),
             false => accepted
                 .by
                 .get(voter)
@@ -107,7 +77,7 @@ impl Proofs {
         // Every weak read gets here, and for a few voters this is cheaper than sorting a copy.
         let of_set = |set: &BTreeSet<u64>| {
             let stamps = || set.iter().filter_map(of_voter);
-            let has_majority = |at: &Stamp| 2 * stamps().filter(|it| it >= at).count() > set.len();
+            let has_majority = |at: &Moment| 2 * stamps().filter(|it| it >= at).count() > set.len();
             stamps().filter(has_majority).max()
         };
         voters.iter().map(of_set).min()?
@@ -116,7 +86,7 @@ impl Proofs {
     /// Returns the time since [`quorum_time`](Self::quorum_time), including any suspend.
     pub(super) fn age(&self, term: Term, voters: &[BTreeSet<u64>]) -> Duration {
         let proven = self.quorum_time(term, voters);
-        proven.map_or(Duration::MAX, |stamp| self.clock.now().since(stamp.at))
+        proven.map_or(Duration::MAX, |stamp| self.clock.now().since(stamp))
     }
 }
 
@@ -139,7 +109,7 @@ mod tests {
     async fn the_quorum_has_the_time_of_its_slowest_majority() {
         let proofs = proofs();
         let [two, three, four, _replica] = [2, 3, 4, 9].map(|id| {
-            let stamp = proofs.now();
+            let stamp = Moment(Duration::from_millis(id));
             proofs.record(node(id), (Term(7), stamp));
             Some(stamp)
         });
@@ -160,12 +130,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_response_counts_only_in_its_term_and_never_lowers_the_time() {
         let (proofs, voters) = (proofs(), [[1, 2, 3].into()]);
-        let (first, second) = (proofs.now(), proofs.now());
-        proofs.record(node(3), (Term(6), proofs.now()));
+        let [first, second, third] = [1, 2, 3].map(|ms| Moment(Duration::from_millis(ms)));
+        proofs.record(node(3), (Term(6), third));
         assert_eq!(proofs.age(Term(7), &voters), Duration::MAX);
         proofs.record(node(2), (Term(7), second));
         proofs.record(node(2), (Term(7), first));
-        proofs.record(node(3), (Term(6), proofs.now()));
+        proofs.record(node(3), (Term(6), third));
         assert_eq!(proofs.quorum_time(Term(7), &voters), Some(second));
     }
 }

@@ -1,9 +1,8 @@
-//! Obtaining a read index from Raft's task, together with the proof that this node leads.
+//! Obtaining a read index from Raft's task, which confirms that this node leads.
 
-use crate::raft::proof::Stamp;
 use crate::raft::view::HAS_LEASE_CLOCK;
 use crate::raft::{Raft, entry_id, node_id};
-use crate::{EntryId, ReadError, StateMachine, Term};
+use crate::{EntryId, ReadError, StateMachine};
 use openraft::error::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
 use std::sync::atomic::Ordering;
@@ -13,38 +12,9 @@ impl<M: StateMachine> Raft<M> {
     /// Returns a read index, after a majority has confirmed this leader in a round that started
     /// after this call.
     pub(crate) async fn read_index(&self) -> Result<EntryId, ReadError> {
-        let began = self.shared.proofs.now();
         let index = self.linearizer(ReadPolicy::ReadIndex).await?;
-        if !self.is_proven_after(index.term, began) {
-            Box::pin(self.wait_for_proof(index.term, began)).await?;
-        }
         self.shared.confirmed.fetch_add(1, Ordering::Relaxed);
         Ok(index)
-    }
-
-    fn is_proven_after(&self, term: Term, began: Stamp) -> bool {
-        self.with_voters(|voters| self.shared.proofs.quorum_time(term, voters)) > Some(began)
-    }
-
-    /// Waits for the heartbeats of a round that openraft has ended too early.
-    async fn wait_for_proof(&self, term: Term, began: Stamp) -> Result<(), ReadError> {
-        let proven = async {
-            loop {
-                let recorded = self.shared.proofs.next_record();
-                if self.is_proven_after(term, began) {
-                    return;
-                }
-                recorded.await;
-            }
-        };
-        let lost = self.wait_for_leadership_loss(term);
-        tokio::select! {
-            biased;
-            () = proven => Ok(()),
-            _ = tokio::time::timeout(self.election_timeout_max(), lost) => {
-                Err(ReadError::NotLeader { leader: self.remote_leader() })
-            }
-        }
     }
 
     /// Returns a read index under the lease that all profiles guarantee. If that lease has expired

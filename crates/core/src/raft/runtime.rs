@@ -1,22 +1,14 @@
-//! Tokio as openraft's runtime, with longer timeouts, and with tasks whose panics fail the member.
-//!
-//! Openraft abandons a vote request after its minimum election timeout, in which a slow disk can't
-//! store a vote. That limit has no setting of its own, so this runtime extends it. The other calls
-//! that openraft limits in this way keep their times, because `client` enforces them too. Election
-//! timers and leases don't use [`AsyncRuntime::timeout`].
+//! Tokio as openraft's runtime, with tasks whose panics fail the member.
 
 use crate::PanicAlarm;
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use std::time::Duration;
 
-/// The factor by which a call may exceed the time that openraft gives it.
-pub(super) const TIMEOUT_FACTOR: u32 = 10;
-
 #[derive(Debug)]
-pub(crate) struct PatientRuntime(TokioRuntime);
+pub(crate) struct WatchedRuntime(TokioRuntime);
 
-impl AsyncRuntime for PatientRuntime {
+impl AsyncRuntime for WatchedRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -34,7 +26,7 @@ impl AsyncRuntime for PatientRuntime {
         limit: Duration,
         call: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(limit.saturating_mul(TIMEOUT_FACTOR), call)
+        TokioRuntime::timeout(limit, call)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

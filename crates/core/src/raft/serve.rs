@@ -11,13 +11,17 @@ use super::wire::{
     AppendRequest, AppendResponse, ControlRequest, ControlResponse, HeartbeatResponse, ballot_out,
     transfer_out,
 };
-use super::{OpenRaft, Raft, RaftEntry, RaftShared, TypeConfig, entry_id, vote_in, vote_out};
+use super::{
+    OpenRaft, Raft, RaftEntry, RaftShared, RaftVote, TypeConfig, entry_id, vote_in, vote_out,
+};
 use crate::codec::{self, CodecError};
 use crate::log_store::ENTRY_FRAME_BYTES;
-use crate::{FrameReceiver, Lane, Link, LogIndex, LogStore, NodeId, StateMachine, TransportError};
+use crate::{
+    FrameReceiver, Lane, Link, LogIndex, LogStore, NodeId, StateMachine, Term, TransportError,
+};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
@@ -109,7 +113,7 @@ fn request_stream<M: StateMachine>(
     stream::unfold((receiver, raft), move |(mut receiver, raft)| async move {
         match receive_request(from, &mut *receiver, &raft).await {
             Ok(request) => request.map(|request| {
-                disable_elections_if_foreign(&request, &raft.openraft, &raft.shared);
+                disable_elections_if_foreign(&request, &raft);
                 withhold_votes(&request, &raft.shared);
                 (request, (receiver, raft))
             }),
@@ -135,9 +139,9 @@ fn withhold_votes<M: StateMachine>(
 /// this node's id. This must happen before Raft sees the entry (see `divergence::quarantine`).
 fn disable_elections_if_foreign<M: StateMachine>(
     request: &AppendEntriesRequest<TypeConfig>,
-    raft: &OpenRaft<M>,
-    shared: &RaftShared<M>,
+    raft: &Raft<M>,
 ) {
+    let shared = &raft.shared;
     let other = |entry: &&RaftEntry| match &entry.payload {
         EntryPayload::Membership(members) => members
             .get_node(&shared.state.node.get())
@@ -148,7 +152,7 @@ fn disable_elections_if_foreign<M: StateMachine>(
         shared
             .foreign_membership
             .fetch_max(entry.log_id.index, Ordering::Release);
-        raft.runtime_config().elect(false);
+        raft.enable_elections(false);
     }
 }
 
@@ -240,11 +244,11 @@ async fn handle_request<M: StateMachine>(
             let committed = current_commit(&request);
             let response = raft.append_entries(request).await;
             let response = response.map_err(stopped)?;
-            if response.is_success() {
+            if response.is_ok() {
                 shared.state.contact.record_heartbeat(not_before, committed);
                 shared.timers.record_heartbeat();
                 shared.is_outdated.store(false, Ordering::Relaxed);
-            } else if response.is_conflict() {
+            } else if matches!(response, Err(AppendError::Conflict { .. })) {
                 // A heartbeat names the last entry that this node has acknowledged.
                 shared.is_outdated.store(true, Ordering::Relaxed);
             }
@@ -252,7 +256,11 @@ async fn handle_request<M: StateMachine>(
         }
         ControlRequest::Vote(ballot) if ballot.transfer || !is_promised() => {
             let (term, is_transfer) = (ballot.vote.term, ballot.transfer);
-            let mut response = raft.vote(ballot.into_raft()?).await.map_err(stopped)?;
+            let mut request = ballot.into_raft()?;
+            if is_transfer {
+                request.leadership_transfer_from = transferring_leader(term, raft).await?;
+            }
+            let mut response = raft.vote(request).await.map_err(stopped)?;
             if response.vote_granted {
                 response.vote_granted = shared.vote_guard.allow_vote(term, is_transfer);
             }
@@ -284,6 +292,20 @@ async fn handle_request<M: StateMachine>(
             )
         }
     })
+}
+
+/// Returns the vote of the leader whose transfer has started the election of `term`, if this node
+/// follows that leader. Openraft overrides its lease only for that vote, which isn't on the wire.
+/// The target campaigns in the term after its leader's, and a term has at most one leader.
+async fn transferring_leader<M: StateMachine>(
+    term: Term,
+    raft: &OpenRaft<M>,
+) -> Result<Option<RaftVote>, ServeError> {
+    // The metrics show a vote only after it is stored.
+    let own = raft.with_raft_state(|state| *state.vote_ref()).await;
+    let own = own.map_err(stopped)?;
+    let is_previous = term.0.checked_sub(1) == Some(vote_out(&own).term.0);
+    Ok((own.committed && is_previous).then_some(own))
 }
 
 /// Returns the leader's commit index, provided that the leader has committed an entry of its own

@@ -33,7 +33,7 @@ use crate::{
 };
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::BoxStream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::TypeConfigExt;
 use sqlrep_env::Lock;
 use std::collections::VecDeque;
@@ -165,7 +165,7 @@ fn silence_max(settings: &Settings) -> Duration {
 pub(super) async fn stream<'s, M, S>(
     client: &'s mut Client<M>,
     mut input: S,
-) -> Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>
+) -> Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>
 where
     M: StateMachine,
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -272,7 +272,7 @@ impl Requests {
 }
 
 impl Responses {
-    async fn next(mut self) -> Option<(Rpc<StreamAppendResult<TypeConfig>>, Self)> {
+    async fn next(mut self) -> Option<(Rpc<AppendResult<TypeConfig>>, Self)> {
         if self.done {
             return None;
         }
@@ -299,7 +299,7 @@ impl Responses {
     /// Returns the next response, or `None` once all requests have a response and no more will be
     /// sent. It does not wait for the follower to close the link, which would never happen if the
     /// connection has been lost.
-    async fn response(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, StreamError> {
+    async fn response(&mut self) -> Result<Option<AppendResult<TypeConfig>>, StreamError> {
         let frame = {
             let waited = silence(&self.window, self.silence_max);
             tokio::select! {
@@ -323,7 +323,7 @@ impl Responses {
             return Err(CodecError::Meaning(what).into());
         };
         let response = codec::decode::<AppendResponse>(&frame)?.into_raft()?;
-        if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.proofs.record(self.from, sent);
         }
         Ok(Some(response))

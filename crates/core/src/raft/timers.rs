@@ -1,22 +1,22 @@
-//! Heartbeat and election timers that minimize wakeups on an idle node.
+//! Decides when openraft sends heartbeats, and when it may start an election.
 //!
-//! Openraft ticks five times per heartbeat interval to check whether a heartbeat or an election is
-//! due. That would be most of the work of an idle node, so ticks are enabled only while an election
-//! may be due:
+//! This module triggers the heartbeats on the node's shared ticker, which saves wakeups on an idle
+//! node. Openraft's election timer runs only if the member has enabled elections, and only in the
+//! last of these states:
 //!
-//! | state of this node | openraft ticks | heartbeats |
-//! | --- | --- | --- |
-//! | leader | no | triggered by this module |
-//! | had leader contact within the minimum election timeout | no | |
-//! | has promised not to vote, and isn't the only member | no | |
-//! | any other | yes | |
+//! - This node is the leader. Openraft would campaign as soon as a leadership transfer has taken
+//!   one election timeout, and compete with a target whose disk is merely slow.
+//! - This node had contact with a leader within the minimum election timeout.
+//! - This node has promised not to vote, and isn't the only member.
+//! - Any other state.
 //!
 //! A sole voter elects itself without a message that `vote_guard` could stop. After a restart, only
-//! the missing ticks make it wait for the leases that it has granted to read replicas.
+//! the stopped timer makes it wait for the leases that it has granted to read replicas.
 
 use crate::raft::{Raft, vote_in};
 use crate::{StateMachine, Vote};
 use openraft::raft::TransferLeaderRequest;
+use sqlrep_env::Lock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -29,14 +29,19 @@ pub(crate) struct Timers {
     heartbeat: Notify,
     /// Signals periodically that this node has no contact with a leader, and is free to vote.
     silence: Notify,
-    may_campaign: AtomicBool,
+    elections: Lock<Elections>,
+}
+
+/// The two conditions for running openraft's election timer. Both are false at startup.
+#[derive(Default)]
+struct Elections {
+    /// Whether the member is fit to lead.
+    is_enabled: bool,
+    /// Whether this node has neither a recent leader nor a promise to keep.
+    is_leaderless: bool,
 }
 
 impl Timers {
-    pub(super) fn set_may_campaign(&self, may_campaign: bool) {
-        self.may_campaign.store(may_campaign, Ordering::Relaxed);
-    }
-
     /// Records a received heartbeat. The thread is already awake, so this is a cheap moment to
     /// reset the timer. Append requests do not reset it, because they are too frequent.
     pub(super) fn record_heartbeat(&self) {
@@ -48,6 +53,23 @@ impl<M: StateMachine> Raft<M> {
     /// Sets whether this node sends heartbeats while it is the leader.
     pub(crate) fn enable_heartbeats(&self, enabled: bool) {
         self.shared.timers.silent.store(!enabled, Ordering::Relaxed);
+    }
+
+    /// Sets whether this node may start elections.
+    pub(crate) fn enable_elections(&self, enabled: bool) {
+        self.update_elections(|elections| elections.is_enabled = enabled);
+    }
+
+    fn update_elections(&self, update: impl FnOnce(&mut Elections)) {
+        // The lock is held until openraft has the result, so that no older result overwrites it.
+        let mut elections = self.shared.timers.elections.lock();
+        update(&mut elections);
+        let is_allowed = elections.is_enabled && elections.is_leaderless;
+        let switches = self.openraft.runtime_config();
+        // Setting the switch wakes Raft's task, even if the value is the same.
+        if switches.is_elect_enabled() != is_allowed {
+            switches.elect(is_allowed);
+        }
     }
 
     /// Waits until an election may be due, because the leader has been silent.
@@ -68,7 +90,8 @@ impl<M: StateMachine> Raft<M> {
 
     /// Starts an election with a pre-vote, unless this node may not or has heard from a leader.
     pub(crate) async fn campaign(&self) {
-        if self.shared.timers.may_campaign.load(Ordering::Relaxed)
+        let is_enabled = self.shared.timers.elections.lock().is_enabled;
+        if is_enabled
             && self.matches_own_directory()
             && self.shared.vote_guard.remaining().is_zero()
         {
@@ -91,7 +114,7 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// Enables openraft's ticks while there is no recent leader contact. Never returns.
+    /// Runs openraft's election timer while there is no recent leader contact. Never returns.
     async fn follow(&self) {
         let state = self.state();
         let timeout = Duration::from_millis(state.settings.election_timeout_min_ms);
@@ -100,7 +123,7 @@ impl<M: StateMachine> Raft<M> {
             if !self.is_only_member() {
                 wait = wait.max(self.shared.vote_guard.remaining());
             }
-            self.openraft.runtime_config().tick(wait.is_zero());
+            self.update_elections(|elections| elections.is_leaderless = wait.is_zero());
             if wait.is_zero() {
                 self.shared.timers.silence.notify_waiters();
                 wait = timeout;
@@ -115,7 +138,7 @@ impl<M: StateMachine> Raft<M> {
 
     /// Triggers heartbeats periodically. Never returns.
     async fn lead(&self) {
-        self.openraft.runtime_config().tick(false);
+        self.update_elections(|elections| elections.is_leaderless = false);
         let state = self.state();
         let period = Duration::from_millis(state.settings.heartbeat_ms.max(1));
         loop {

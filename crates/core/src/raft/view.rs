@@ -1,9 +1,10 @@
 //! This node's view of its role and of the current leader.
 //!
-//! Openraft publishes on two channels: `metrics` changes with every entry, and `server_metrics`
-//! only when the role, leader, vote or membership changes. Tasks that wait for leadership changes
-//! use `server_metrics`, so that entries do not wake them. They must also read their values from
-//! that channel, because it is updated first and `metrics` may still be stale.
+//! Openraft publishes on two channels: `metrics` has all values, and `server_metrics` has the role,
+//! leader, vote and membership. Tasks that wait for leadership changes must read their values from
+//! `server_metrics`, because it is updated first and `metrics` may still be stale. That channel
+//! also has the time of the leader's last request, so one task filters its events, and entries wake
+//! no other task.
 //!
 //! Openraft publishes nothing while it stores a vote, which never ends if the disk hangs. A leader
 //! therefore counts as a follower as soon as Raft begins to store a vote of a later term.
@@ -11,12 +12,12 @@
 //! Invariant 1: the result of [`Raft::view`] changes only with an event of [`Raft::changes`].
 
 use crate::raft::{Raft, TypeConfig, node_id, vote_out};
-use crate::{EntryId, LogIndex, NodeId, StateMachine, Term, Vote, access_check};
-use openraft::async_runtime::WatchReceiver;
+use crate::{EntryId, LogIndex, NodeId, PanicAlarm, StateMachine, Term, Vote, access_check};
+use openraft::async_runtime::{WatchReceiver, WatchSender};
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, ServerState};
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -86,6 +87,31 @@ impl<T: openraft::OptionalSend + openraft::OptionalSync + 'static> Changes<T> {
     }
 }
 
+/// Returns a channel that signals each change of `metrics`, unless only the time of the leader's
+/// last request has changed. The channel and its task end when Raft stops.
+pub(super) fn relay_changes(
+    mut metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+) -> WatchReceiverOf<TypeConfig, ()> {
+    let (sender, receiver) = TypeConfig::watch_channel(());
+    tokio::spawn(PanicAlarm::current().watch(async move {
+        let mut known = None;
+        loop {
+            let newest = Some(RaftServerMetrics {
+                last_leader_contact: None,
+                ..metrics.borrow_watched().clone()
+            });
+            if newest != known {
+                known = newest;
+                sender.send_if_modified(|()| true);
+            }
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }));
+    receiver
+}
+
 impl<M: StateMachine> Raft<M> {
     pub(crate) fn view(&self) -> RaftView {
         // Shutdown is published only on `metrics`, before `server_metrics` closes.
@@ -135,9 +161,9 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Subscribes to changes of role, leader, vote and membership.
-    pub(crate) fn changes(&self) -> Changes<RaftServerMetrics<TypeConfig>> {
+    pub(crate) fn changes(&self) -> Changes<()> {
         Changes {
-            metrics: self.openraft.server_metrics(),
+            metrics: self.changed.clone(),
             newest_term: self.shared.newest_term.subscribe(),
         }
     }
@@ -268,7 +294,7 @@ impl<M: StateMachine> Raft<M> {
 
     /// Returns the time since a quorum acknowledged this leader, or `None` if this node is not the
     /// leader. Openraft's leader does not step down when it is partitioned. This is openraft's
-    /// estimate, which can be too low, so a read must use [`proof_age`](Self::proof_age).
+    /// estimate, which omits a suspend, so a read must use [`proof_age`](Self::proof_age).
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
         self.leader_term()?;
         let metrics = self.openraft.metrics();
@@ -314,16 +340,12 @@ impl<M: StateMachine> Raft<M> {
         (HAS_LEASE_CLOCK && self.shared.proofs.age(term, voters) < length).then_some(term)
     }
 
-    /// Calls `read` with the sets of voters of the effective membership.
-    pub(super) fn with_voters<T>(&self, read: impl FnOnce(&[BTreeSet<u64>]) -> T) -> T {
-        let metrics = self.openraft.metrics();
-        let metrics = metrics.borrow_watched();
-        read(metrics.membership_config.membership().get_joint_config())
-    }
-
     /// Returns the time since a quorum provably supported this node as the leader of `term`.
     pub(crate) fn proof_age(&self, term: Term) -> Duration {
-        self.with_voters(|voters| self.shared.proofs.age(term, voters))
+        let metrics = self.openraft.metrics();
+        let metrics = metrics.borrow_watched();
+        let voters = metrics.membership_config.membership().get_joint_config();
+        self.shared.proofs.age(term, voters)
     }
 
     /// Returns the position that a weak read must wait for, if the read arrived before this call:
@@ -336,5 +358,40 @@ impl<M: StateMachine> Raft<M> {
         let index = LogIndex(end.saturating_sub(1));
         let index = index.max(self.state().lookahead.seen().unwrap_or(index));
         Some(EntryId { term, index })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A follower's waiting requests would otherwise all wake for each entry.
+    #[tokio::test(start_paused = true)]
+    async fn contact_with_the_leader_is_no_change() {
+        let (sender, metrics) = TypeConfig::watch_channel(RaftServerMetrics::<TypeConfig> {
+            id: 1,
+            vote: crate::raft::RaftVote::new(1, 1),
+            state: ServerState::Follower,
+            current_leader: None,
+            last_leader_contact: None,
+            membership_config: Default::default(),
+            committed_membership_config: Default::default(),
+        });
+        let mut changes = relay_changes(metrics);
+        let mut next = async || {
+            let changed = tokio::time::timeout(Duration::from_secs(1), changes.changed()).await;
+            changed.ok().map(|changed| changed.is_ok())
+        };
+        assert_eq!(next().await, Some(true));
+        let now = Some(TypeConfig::now().into());
+        sender.send_if_modified(|metrics| {
+            metrics.last_leader_contact = now;
+            true
+        });
+        assert_eq!(next().await, None);
+        sender.send_if_modified(|metrics| metrics.current_leader.replace(2).is_none());
+        assert_eq!(next().await, Some(true));
+        drop(sender);
+        assert_eq!(next().await, Some(false));
     }
 }

@@ -19,8 +19,8 @@ use crate::{Entry, EntryId, LogIndex, NodeId, Payload, Peer, Vote};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,8 +99,8 @@ impl AppendRequest {
         frontier: &Frontier,
     ) -> Self {
         let committed = request.leader_commit.as_ref().map(entry_id);
-        // On a runtime with several threads, the stream of an earlier term can pick up this node's
-        // next commit position. A follower would apply the earlier term's entries up to it.
+        // A follower would apply this term's entries up to a commit position of a later term. Only
+        // the order of two reads in openraft excludes that on a runtime with several threads.
         let committed = committed.filter(|id| id.term <= vote_out(&request.vote).term);
         lease.record_commit(committed);
         frontier.raise(committed).await;
@@ -155,20 +155,32 @@ pub(super) enum AppendResponse {
 }
 
 impl AppendResponse {
-    pub(super) fn out(result: &StreamAppendResult<TypeConfig>) -> Self {
+    pub(super) fn out(result: &AppendResult<TypeConfig>) -> Self {
         match result {
             Ok(id) => Self::Matching(id.as_ref().map(entry_id)),
-            Err(StreamAppendError::Conflict(id)) => Self::Conflict(entry_id(id)),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote_out(vote)),
+            Err(AppendError::Conflict {
+                log_id: id,
+                hint: _,
+            }) => Self::Conflict(entry_id(id)),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote_out(vote)),
         }
     }
 
-    pub(super) fn into_raft(self) -> Result<StreamAppendResult<TypeConfig>, CodecError> {
+    pub(super) fn into_raft(self) -> Result<AppendResult<TypeConfig>, CodecError> {
         Ok(match self {
             Self::Matching(id) => Ok(id.map(log_id)),
-            Self::Conflict(id) => Err(StreamAppendError::Conflict(log_id(id))),
-            Self::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_in(vote)?)),
+            Self::Conflict(id) => Err(conflict(id)),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote_in(vote)?)),
         })
+    }
+}
+
+/// Returns the rejection of a request that follows the entry `missing`. The wire format has no hint
+/// about the follower's log, so the leader searches for the last common entry.
+fn conflict(missing: EntryId) -> AppendError<TypeConfig> {
+    AppendError::Conflict {
+        log_id: log_id(missing),
+        hint: None,
     }
 }
 
@@ -185,14 +197,13 @@ impl Ballot {
         Self {
             vote: vote_out(&request.vote),
             last: request.last_log_id.as_ref().map(entry_id),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         }
     }
 
+    /// Converts the request without its `transfer` flag, for which openraft needs a leader's vote.
     pub(super) fn into_raft(self) -> Result<VoteRequest<TypeConfig>, CodecError> {
-        let mut request = VoteRequest::new(vote_in(self.vote)?, self.last.map(log_id));
-        request.leadership_transfer = self.transfer;
-        Ok(request)
+        Ok(VoteRequest::new(vote_in(self.vote)?, self.last.map(log_id)))
     }
 }
 
@@ -239,27 +250,32 @@ pub(super) enum ControlResponse {
 #[derive(Serialize, Deserialize)]
 pub(super) enum HeartbeatResponse {
     Success,
+    /// No release sends this variant. It keeps the numbers of the later ones.
     Partial(Option<EntryId>),
     Conflict,
     HigherVote(Vote),
 }
 
 impl HeartbeatResponse {
-    pub(super) fn out(response: &AppendEntriesResponse<TypeConfig>) -> Self {
+    pub(super) fn out(response: &AppendResult<TypeConfig>) -> Self {
         match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(id) => Self::Partial(id.as_ref().map(entry_id)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote_out(vote)),
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote_out(vote)),
         }
     }
 
-    pub(super) fn into_raft(self) -> Result<AppendEntriesResponse<TypeConfig>, CodecError> {
+    /// Converts the response to a heartbeat that named the entry `previous`.
+    pub(super) fn into_raft(
+        self,
+        previous: Option<EntryId>,
+    ) -> Result<AppendResult<TypeConfig>, CodecError> {
+        let impossible = || CodecError::Meaning("conflict with an empty log prefix".to_owned());
         Ok(match self {
-            Self::Success => AppendEntriesResponse::Success,
-            Self::Partial(id) => AppendEntriesResponse::PartialSuccess(id.map(log_id)),
-            Self::Conflict => AppendEntriesResponse::Conflict,
-            Self::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_in(vote)?),
+            Self::Success => Ok(previous.map(log_id)),
+            Self::Partial(id) => Ok(id.map(log_id)),
+            Self::Conflict => Err(conflict(previous.ok_or_else(impossible)?)),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote_in(vote)?)),
         })
     }
 }

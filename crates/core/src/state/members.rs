@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The membership as stored in the log, the replicated metadata and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
-    /// The voters. There are two sets during a change (Raft's joint consensus).
+    /// The voters. There are two sets while a change uses Raft's joint consensus.
     pub voters: Vec<BTreeSet<NodeId>>,
     /// All members. A member that is not a voter is a learner.
     pub peers: BTreeMap<NodeId, Peer>,

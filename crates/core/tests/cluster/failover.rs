@@ -25,7 +25,7 @@ async fn writes_resume_within_half_a_second_after_the_leader_dies() {
     }
 }
 
-/// This also checks the behavior of openraft that `raft::runtime` relies on.
+/// This also checks the behavior of openraft that `raft::network` relies on.
 #[tokio::test(start_paused = true)]
 async fn slow_disks_elect_a_leader() {
     let all: [&[u64]; 8] = [

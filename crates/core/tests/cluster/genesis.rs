@@ -37,9 +37,9 @@ async fn next_leader_assigns_the_id_after_a_crash_before_genesis() {
         let mut cluster = Cluster::unformed(3, style, Settings::default(), 1).await;
         cluster.network.set_latency(Duration::from_millis(20));
         cluster.bootstrap(3).await;
-        // Node 1 is elected, but fails before its genesis entry is replicated.
+        // Node 1 replicates the membership, but fails before its genesis entry is replicated.
         let first = cluster.nodes[0].member.clone();
-        while first.status().leader != Some(node(1)) {
+        while (cluster.nodes.iter()).any(|it| it.member.status().last.is_none()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         cluster.network.isolate(node(1));

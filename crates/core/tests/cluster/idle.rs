@@ -17,7 +17,6 @@ async fn idle_members_wake_up_mainly_for_heartbeats() {
     tokio::time::sleep(10 * SECOND).await;
     let heartbeats = 10_000 / cluster.settings.heartbeat_ms;
     let each = (wake_ups() - before) / heartbeats;
-    // Openraft's ticks alone would cause five wakeups per heartbeat on each member.
     assert!(each < 8, "{each} wakeups per heartbeat");
 }
 
@@ -38,7 +37,7 @@ async fn followers_receive_every_heartbeat_and_detect_a_lost_leader_in_time() {
     }
     let term = leader.member.status().term;
     cluster.network.isolate(leader.id);
-    // Allow for the leader's lease, the longest election timeout, and the tick that detects it.
+    // Allow for the leader's lease, the longest election timeout, and the election itself.
     let longest_ms = 2 * settings.election_timeout_max_ms + settings.heartbeat_ms;
     tokio::time::sleep(Duration::from_millis(longest_ms)).await;
     assert!(followers().all(|node| node.member.status().term > term));

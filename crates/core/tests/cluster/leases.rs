@@ -265,6 +265,22 @@ async fn restarted_sole_voter_honors_the_leases_of_its_previous_process() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restarted_sole_voter_waits_only_if_it_has_a_read_replica() {
+    for (learners, expected) in [(1, 330 * MS..350 * MS), (0, Duration::ZERO..20 * MS)] {
+        let mut lab = Lab::form((1, learners), 1, |_, _| {}).await;
+        lab.kill(1).await;
+        let took = timed(async {
+            lab.boot(1).await;
+            while lab.leads().is_none() {
+                sleep(MS).await;
+            }
+        });
+        let took = took.await;
+        assert!(expected.contains(&took), "{learners}: {took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn transfer_waits_for_the_leases() {
     for is_quarantined in [false, true] {
         let lab = Lab::form((3, 1), 1, |_, _| {}).await;

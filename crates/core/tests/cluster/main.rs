@@ -45,6 +45,7 @@ mod slow_link;
 mod snapshots;
 mod standby;
 mod stop;
+mod votes;
 mod writes;
 
 use async_trait::async_trait;

@@ -1,7 +1,8 @@
 //! Members that join, move and leave, and leadership transfers.
 
+use super::lab::{Lab, Traits};
 use super::*;
-use sqlrep_core::{LogStore, MemberError, Role};
+use sqlrep_core::{Entry, EntryId, LogIndex, LogStore, MemberError, Payload, Role};
 
 impl Cluster {
     /// Creates a cluster without members.
@@ -272,30 +273,49 @@ async fn removal_is_rejected_directly_after_another_voter_has_failed() {
     leader.push("b").await.unwrap();
 }
 
+/// Returns a cluster whose logs end as release 0.1.7 leaves them halfway through removing node 3.
+async fn cluster_in_joint_consensus() -> Lab {
+    let mut lab = Lab::form((3, 0), 1, |_, _| {}).await;
+    for id in 1..=3 {
+        lab.kill(id).await;
+    }
+    for id in 1..=3 {
+        let log = &lab.traits[&id].log;
+        let last = log.state().last.unwrap();
+        let (sender, entries) = tokio::sync::oneshot::channel();
+        let done = Box::new(|read| drop(sender.send(read)));
+        log.read(LogIndex(0)..last.index.next(), usize::MAX, done);
+        let mut entries = entries.await.unwrap().unwrap().into_iter().rev();
+        let members = entries.find_map(|entry: Entry| match entry.payload {
+            Payload::Membership(members) => Some(members),
+            _ => None,
+        });
+        // The format's version, the number of sets of voters, and each set with its size.
+        let (uniform, joint) = ([1, 1, 3, 1, 2, 3], [1, 2, 3, 1, 2, 3, 2, 1, 2]);
+        let members = members.unwrap();
+        let peers = members.strip_prefix(&uniform).unwrap();
+        let index = last.index.next();
+        let entry = Entry {
+            id: EntryId { index, ..last },
+            payload: Payload::Membership([&joint, peers].concat().into()),
+        };
+        log.append(vec![entry], Box::new(Result::unwrap));
+        lab.boot(id).await;
+    }
+    lab
+}
+
 #[tokio::test(start_paused = true)]
 async fn leader_that_completes_its_own_removal_makes_no_further_change() {
-    let mut cluster = Cluster::form(3, Style::Statement).await;
-    let old = cluster.leader().await.id;
-    let [slow, gone] = [0, 1].map(|at| cluster.followers(old)[at].id);
+    let mut cluster = cluster_in_joint_consensus().await;
+    let (stays, gone) = (node(2), node(3));
     cluster.network.set_latency(Duration::from_millis(5));
-    // The first of the removal's two entries reaches no quorum until its leader has stopped.
-    let member = cluster.node(old.get()).member.clone();
-    let last = cluster.node(old.get()).log.state().last;
-    let removal = tokio::spawn(async move { member.remove(gone, SECOND).await });
-    while cluster.node(old.get()).log.state().last == last {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    cluster.network.isolate(slow);
-    assert!(removal.await.unwrap().is_err());
-    cluster
-        .restart_at(old.get(), &Cluster::peer(old.get()))
-        .await;
-    cluster.network.heal();
     cluster.leader().await.send("a").await.unwrap();
     let removed = &cluster.node(gone.get()).member;
     removed.transfer(Some(gone), 30 * SECOND).await.unwrap();
 
-    cluster.start(4).await;
+    cluster.traits.insert(4, Traits::default());
+    cluster.boot(4).await;
     let removed = &cluster.node(gone.get()).member;
     let join = removed.join(node(4), Cluster::peer(4), false, 5 * SECOND);
     tokio::select! {
@@ -303,7 +323,7 @@ async fn leader_that_completes_its_own_removal_makes_no_further_change() {
         // A removed node needn't find the next leader.
         _ = join => {}
     }
-    let rest = cluster.node(slow.get());
+    let rest = cluster.node(stays.get());
     rest.send("b").await.unwrap();
     assert!(!voters(rest).contains(&gone.get()));
 }

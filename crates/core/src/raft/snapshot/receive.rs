@@ -28,8 +28,6 @@ use std::time::Duration;
 /// Interval between keepalives while the follower verifies and installs a snapshot.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
 /// The result of receiving on one link.
 enum ReceiveOutcome<S> {
     Outcome(SnapshotProgress),
@@ -335,11 +333,6 @@ async fn finish<M: StateMachine>(
     let installed = raft.install_full_snapshot(vote_in(vote)?, snapshot).await;
     let installed = installed.map_err(|fatal| TransferError::Refused(fatal.to_string()))?;
     let vote = vote_out(&installed.vote);
-    // Openraft accepts a snapshot of committed entries at once, even if they aren't synced here.
-    let (log, machine) = (&shared.state.log, &shared.state.machine);
-    while Some(vote) == header.vote && log.durable().max(machine.durable().id) < header.end.id {
-        tokio::time::sleep(SYNC_POLL_INTERVAL).await;
-    }
     lease.record_installed(header.name, vote);
     Ok(SnapshotProgress::Done(vote))
 }
