@@ -28,7 +28,7 @@ const REQUIRED_DOCUMENTS: [&str; 5] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "docs/internals/safety-rules.md",
-    "docs/internals/decisions/0001-openraft-alpha.md",
+    "docs/internals/decisions/0001-openraft.md",
 ];
 
 /// Returns the pages of the manual and those for contributors.
