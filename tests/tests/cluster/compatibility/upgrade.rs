@@ -2,6 +2,7 @@
 //! the last node runs the new release.
 
 mod init;
+mod raft;
 mod sqlite;
 
 use crate::backups::continuous::{restore, write_durably};
