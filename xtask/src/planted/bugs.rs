@@ -316,7 +316,7 @@ pub(super) const BUGS: [(&str, Test); 66] = [
         within(
             "sqlrep-core",
             "cluster",
-            "leases::restarted_voter_keeps_the_promise_of_its_previous_process",
+            "votes::restarted_leader_does_not_vote_during_the_leases_of_its_previous_process",
         ),
     ),
     (

@@ -46,6 +46,23 @@ async fn voter_keeps_its_promise_when_its_own_leader_campaigns() {
     assert!(request_vote(&lab, 1, 1, false).await);
 }
 
+/// Openraft restores a follower's lease after a restart, but not a leader's.
+#[tokio::test(start_paused = true)]
+async fn restarted_leader_does_not_vote_during_the_leases_of_its_previous_process() {
+    let mut lab = Lab::form((3, 0), 1, |_, _| {}).await;
+    let transfer = lab.node(1).member.transfer(Some(node(3)), SECOND);
+    transfer.await.unwrap();
+    lab.node(3).send("last").await.unwrap();
+    for id in 1..=3 {
+        lab.kill(id).await;
+    }
+    lab.boot(3).await;
+    sleep(300 * MS).await;
+    assert!(!request_vote(&lab, 2, 1, false).await);
+    sleep(40 * MS).await;
+    assert!(request_vote(&lab, 2, 1, false).await);
+}
+
 /// The leader's own message about the transfer can arrive later than the target's request.
 #[tokio::test(start_paused = true)]
 async fn only_a_transfer_by_the_voters_leader_overrides_the_lease() {
