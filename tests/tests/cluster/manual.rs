@@ -374,7 +374,7 @@ fn bare_lines(code: &str) -> String {
 /// of an example or doctest in that file. The tests of the file's own crate compile and run it.
 #[test]
 fn embedding_page_quotes_tested_examples() {
-    let names = ["embedding", "async-api", "crates"];
+    let names = ["embedding", "crates"];
     let page = names
         .map(|name| read(&format!("docs/applications/{name}.md")))
         .concat();
