@@ -105,11 +105,22 @@ async fn one_rejection_does_not_end_a_pre_vote() {
 #[tokio::test(start_paused = true)]
 async fn leader_does_not_compete_with_the_slow_target_of_its_transfer() {
     for seed in seeds(9) {
-        let lab = Lab::form((2, 0), seed, |_, _| {}).await;
+        // Node 3 would vote for the leader, but starts no election of its own in this time.
+        let lab = Lab::form((3, 0), seed, |id, traits| {
+            if id == 3 {
+                traits.settings = Settings::wide();
+            }
+        })
+        .await;
         let term = lab.node(1).member.status().term;
-        lab.traits[&2].log.stall(700 * MS);
+        let log = &lab.traits[&2].log;
+        log.hang();
+        let resume = async {
+            sleep(700 * MS).await;
+            log.resume();
+        };
         let transfer = lab.node(1).member.transfer(Some(node(2)), 10 * SECOND);
-        transfer.await.unwrap();
+        tokio::join!(transfer, resume).0.unwrap();
         assert_eq!(lab.node(2).member.status().term.0, term.0 + 1);
     }
 }
