@@ -107,6 +107,20 @@ fn only_statement_mode_rejects_a_search_in_a_write() {
     assert_eq!(statement.text(&null), "0");
 }
 
+/// The check compiles the statement again while it runs, under the authorizer.
+#[test]
+fn a_filter_applies_before_k_or_is_rejected_on_every_kind_of_connection() {
+    let [statement, mut page] = Fixture::both(&SqlSettings::default()).map(filled);
+    let filtered = format!("{SEARCH} AND id != 2 AND label IN ('short', NULL)");
+    assert_eq!(statement.text(&filtered), "3");
+    page.run(&format!("CREATE TABLE t AS {filtered}"));
+    assert_eq!(page.text("SELECT * FROM t"), "3");
+    let late =
+        format!("CREATE TEMP VIEW late AS {SEARCH} AND id % 2; INSERT INTO t SELECT * FROM late");
+    let error = page.error(&late).message;
+    assert!(error.contains("IN (SELECT"), "{error}");
+}
+
 #[test]
 fn invalid_statements_are_rejected_and_change_nothing() {
     let wide: String = (0..16).map(|at| format!("+c{at} text, ")).collect();
@@ -218,6 +232,8 @@ fn any_allocation_may_reach_the_memory_limit() {
         format!("SELECT * FROM vec_each({spaces})"),
         format!("INSERT INTO v VALUES (4, {spaces}, 'longer than twelve bytes', 'd')"),
         format!("{SEARCH} AND label IN ('short', 'other')"),
+        format!("{SEARCH} AND id != 1"),
+        format!("{SEARCH} AND id > 1"),
         "DELETE FROM v".to_owned(),
         "DROP TABLE v".to_owned(),
     ] {

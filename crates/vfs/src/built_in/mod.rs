@@ -11,24 +11,25 @@
 //! | `vector_functions` | the `vec_*()` functions |
 //! | `vector_tables` | the `vec0` and `vec_each` modules |
 //! | `vector_arguments` | the arguments and failures of those modules' methods |
-//! | `vector_search` | correcting a search before sqlite-vec runs it |
-//! | `vector_filters` | comparing metadata in a search as a scan does |
-//! | `vector_keys` | rejecting a list of keys that a search would misread |
-//! | `vector_conditions` | rejecting a condition that SQLite would apply after a search |
-//! | `running_text`, `query_text` | finding and parsing the SQL that contains a search |
+//! | `vector_plan` | choosing the conditions that a search applies |
+//! | `vector_program` | rejecting a filter that SQLite would apply after a search |
+//! | `bytecode` | listing the programs of the running statements |
+//! | `vector_search` | running a search |
+//! | `vector_filters` | comparing metadata in sqlite-vec as a scan does |
+//! | `vector_query` | running a search whose filters sqlite-vec can't apply |
 
+mod bytecode;
 mod library;
-mod query_text;
 mod regexp;
-mod running_text;
 #[cfg(test)]
 mod tests;
 mod vector_arguments;
-mod vector_conditions;
 mod vector_filters;
 mod vector_functions;
 mod vector_input;
-mod vector_keys;
+mod vector_plan;
+mod vector_program;
+mod vector_query;
 mod vector_search;
 mod vector_tables;
 

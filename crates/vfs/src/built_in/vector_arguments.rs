@@ -1,9 +1,10 @@
 //! The values that SQLite passes to the methods of a virtual table, and the failures of those
 //! methods.
 
+use rusqlite::Connection;
 use rusqlite::ffi::{self, sqlite3_value};
 use rusqlite::types::ValueRef;
-use std::ffi::c_int;
+use std::ffi::{CString, c_char, c_int};
 use std::{ptr, slice};
 
 /// The reason why a method failed.
@@ -17,11 +18,18 @@ pub(super) enum Failure {
 impl From<rusqlite::Error> for Failure {
     /// Converts the failure of a guard's own query.
     fn from(error: rusqlite::Error) -> Self {
-        Self::Library(match error {
-            rusqlite::Error::SqliteFailure(error, _) => error.extended_code.get(),
-            _ => ffi::SQLITE_ERROR,
-        })
+        match error.sqlite_error().map(|error| error.extended_code.get()) {
+            None | Some(ffi::SQLITE_ERROR) => Self::Rejected(error.to_string()),
+            Some(code) => Self::Library(code),
+        }
     }
+}
+
+/// Copies `text` to memory that SQLite frees. Returns null if that fails.
+pub(super) fn sqlite_string(text: String) -> *mut c_char {
+    let text = CString::new(text).unwrap_or_default();
+    // SAFETY: the format takes one NUL-terminated string.
+    unsafe { ffi::sqlite3_mprintf(c"%s".as_ptr(), text.as_ptr()) }
 }
 
 /// # Safety
@@ -72,14 +80,17 @@ impl Argument {
         self,
         check: impl FnOnce(ValueRef<'_>) -> Result<T, String>,
     ) -> Result<T, Failure> {
-        let value = match self.kind() {
+        check(self.value()?).map_err(Failure::Rejected)
+    }
+
+    pub(super) fn value(&self) -> Result<ValueRef<'_>, Failure> {
+        Ok(match self.kind() {
             ffi::SQLITE_INTEGER => ValueRef::Integer(self.integer()),
             ffi::SQLITE_FLOAT => ValueRef::Real(self.real()),
             ffi::SQLITE_TEXT => ValueRef::Text(self.bytes()?),
             ffi::SQLITE_BLOB => ValueRef::Blob(self.bytes()?),
             _ => ValueRef::Null,
-        };
-        check(value).map_err(Failure::Rejected)
+        })
     }
 
     /// Returns the bytes of a text or a BLOB.
@@ -120,7 +131,7 @@ impl Argument {
 }
 
 /// The value of an argument that a guard supplies.
-#[derive(Debug)]
+#[derive(Clone)]
 pub(super) enum Constant {
     Integer(i64),
     Real(f64),
@@ -133,14 +144,9 @@ pub(super) struct OwnedArgument(*mut sqlite3_value);
 
 impl OwnedArgument {
     /// Creates a value. SQLite has no function for that, so this copies the result of a query.
-    ///
-    /// # Safety
-    ///
-    /// `connection` is open.
-    pub(super) unsafe fn new(
-        connection: *mut ffi::sqlite3,
-        constant: &Constant,
-    ) -> Result<Self, Failure> {
+    pub(super) fn new(sqlite: &Connection, constant: &Constant) -> Result<Self, Failure> {
+        // SAFETY: the handle is only used below, while `sqlite` is borrowed.
+        let connection = unsafe { sqlite.handle() };
         let expect = |expected, code| match code == expected {
             true => Ok(()),
             false => Err(Failure::Library(code)),

@@ -2,7 +2,7 @@
 //! replicated state, and must never be reworded.
 
 use rusqlite::types::ValueRef;
-use std::collections::BTreeMap;
+use sqlrep_lexer::quote;
 
 /// Maximum size of a vector, as a BLOB or as text. It bounds the work and memory of one call.
 const VECTOR_BYTES_MAX: usize = 1 << 20;
@@ -64,31 +64,75 @@ fn is_portable(text: &[u8]) -> bool {
     elements.iter().all(is_allowed) && elements.iter().any(u8::is_ascii_digit)
 }
 
-/// The columns of a `vec0` table that need checks.
-#[derive(Default)]
-pub(super) struct Columns {
-    pub(super) vectors: Vec<VectorColumn>,
-    pub(super) metadata: Vec<MetadataType>,
-    /// The types of the partition keys.
-    pub(super) partitions: Vec<MetadataType>,
-    pub(super) has_text_key: bool,
-    /// All columns by their names in lower case, including the hidden ones.
-    pub(super) roles: BTreeMap<String, Role>,
+/// What the guards know about a `vec0` table.
+pub(super) struct Schema {
+    /// The qualified and quoted name of the table.
+    pub(super) name: String,
+    /// The same for the shadow table that has the keys.
+    pub(super) rowids: String,
+    pub(super) columns: Columns,
 }
 
-/// The role of a column in the conditions of a search.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Vector,
-    /// A metadata column, a partition key or an auxiliary column.
-    Metadata,
-    /// The key, the distance or `k`.
-    Other,
+pub(super) struct Columns {
+    /// The key, the other columns in the order of their definitions, and the hidden columns.
+    pub(super) all: Vec<Column>,
+    pub(super) has_text_key: bool,
+}
+
+impl Columns {
+    /// Returns the column with SQLite's number, which is negative for the implicit rowid.
+    pub(super) fn get(&self, number: i32) -> Option<&Column> {
+        self.all.get(usize::try_from(number).ok()?)
+    }
+}
+
+pub(super) struct Column {
+    /// The quoted name.
+    pub(super) name: String,
+    pub(super) kind: Kind,
+}
+
+/// The kind of a column. A number is the position among the columns of that kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Key(ValueType),
+    Vector(Vector),
+    Partition(u8, ValueType),
+    Metadata(u8, ValueType),
+    Auxiliary,
+    Distance,
+    K,
+}
+
+impl Kind {
+    /// Returns the type of a column on which a search can filter.
+    pub(super) fn value_type(self) -> ValueType {
+        match self {
+            Self::Key(found) | Self::Partition(_, found) | Self::Metadata(_, found) => found,
+            _ => ValueType::Float,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Vector {
+    /// The position among the vector columns.
+    pub(super) index: u8,
+    /// The end of the name of the function that creates such a vector.
+    pub(super) element: &'static str,
+    /// The end of the name of the function that computes the distance.
+    pub(super) metric: &'static str,
+}
+
+impl Vector {
+    pub(super) fn has_floats(self) -> bool {
+        self.element == "f32"
+    }
 }
 
 /// The type of a column on which a search can filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MetadataType {
+pub(super) enum ValueType {
     Boolean,
     Integer,
     Float,
@@ -96,28 +140,27 @@ pub(super) enum MetadataType {
 }
 
 /// The names of the types, in the order in which sqlite-vec tries them.
-const METADATA_TYPES: [(&str, MetadataType); 7] = [
-    ("boolean", MetadataType::Boolean),
-    ("int64", MetadataType::Integer),
-    ("integer64", MetadataType::Integer),
-    ("float64", MetadataType::Float),
-    ("double", MetadataType::Float),
-    ("f64", MetadataType::Float),
-    ("text", MetadataType::Text),
+const METADATA_TYPES: [(&str, ValueType); 7] = [
+    ("boolean", ValueType::Boolean),
+    ("int64", ValueType::Integer),
+    ("integer64", ValueType::Integer),
+    ("float64", ValueType::Float),
+    ("double", ValueType::Float),
+    ("f64", ValueType::Float),
+    ("text", ValueType::Text),
 ];
-
-pub(super) struct VectorColumn {
-    /// The position among the columns other than the primary key.
-    pub(super) position: usize,
-    pub(super) has_floats: bool,
-}
 
 /// Checks the arguments of `vec0`.
 pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
     let invalid = |reason: &str| Err(format!("vec0 constructor error: {reason}"));
-    let (mut columns, mut position) = (Columns::default(), 0);
-    let hidden = ["rowid", "distance", "k"].map(|name| (name.to_owned(), Role::Other));
-    columns.roles.extend(hidden);
+    let column = |name: &str, kind| Column {
+        name: quote(name),
+        kind,
+    };
+    let mut all = vec![column("rowid", Kind::Key(ValueType::Integer))];
+    // sqlite-vec rejects a table that has more than 16 columns of one kind.
+    let [mut vectors, mut partitions, mut metadata] = [0_u8; 3];
+    let next = |count: &mut u8| std::mem::replace(count, count.saturating_add(1));
     for argument in arguments {
         // The parser reads an uninitialized token if it can't scan the first token.
         if !argument.starts_with(|first: char| first.is_ascii_alphabetic() || first == '+') {
@@ -138,37 +181,52 @@ pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
             let word = words.get(at).map(|word| word.to_ascii_lowercase());
             word.is_some_and(|word| keyword.starts_with(&word))
         };
-        let name = words.first().unwrap_or(&"").to_ascii_lowercase();
-        if argument.contains('[') {
-            if position >= VECTOR_POSITIONS {
+        let name = words.first().unwrap_or(&"");
+        let key_type = match is(1, "text") {
+            true => ValueType::Text,
+            false => ValueType::Integer,
+        };
+        let kind = if argument.contains('[') {
+            if all.len() > VECTOR_POSITIONS {
                 return invalid(&format!(
                     "vector columns must be among the first {VECTOR_POSITIONS} columns"
                 ));
             }
             // sqlite-vec compares only the start of a vector's type.
-            let kind = words.get(1).unwrap_or(&"").to_ascii_lowercase();
-            columns.vectors.push(VectorColumn {
-                position,
-                has_floats: kind.starts_with("float") || kind.starts_with("f32"),
-            });
-            columns.roles.insert(name.clone(), Role::Vector);
+            let element = match words.get(1).unwrap_or(&"").to_ascii_lowercase() {
+                it if it.starts_with("float") || it.starts_with("f32") => "f32",
+                it if it.starts_with("bit") => "bit",
+                _ => "int8",
+            };
+            let is_metric = |metric: &&str| argument.contains('=') && is(words.len() - 1, metric);
+            let metric = match element {
+                "bit" => "hamming",
+                _ => (["l2", "l1", "cosine"].into_iter().find(is_metric)).unwrap_or("l2"),
+            };
+            Kind::Vector(Vector {
+                index: next(&mut vectors),
+                element,
+                metric,
+            })
         } else if is(2, "primary") && !is(2, "partition") && is(3, "key") {
-            columns.has_text_key = is(1, "text");
-            columns.roles.insert(name, Role::Other);
+            all[0] = column(name, Kind::Key(key_type));
             continue;
         } else if is(0, "chunk_size") && argument.contains('=') {
             continue;
         } else if is(2, "partition") && is(3, "key") {
-            columns.partitions.push(match is(1, "text") {
-                true => MetadataType::Text,
-                false => MetadataType::Integer,
-            });
-        } else if !argument.starts_with('+') {
-            let found = METADATA_TYPES.iter().find(|(name, _)| is(1, name));
-            columns.metadata.extend(found.map(|(_, kind)| *kind));
-        }
-        columns.roles.entry(name).or_insert(Role::Metadata);
-        position += 1;
+            Kind::Partition(next(&mut partitions), key_type)
+        } else if !argument.starts_with('+')
+            && let Some((_, found)) = METADATA_TYPES.iter().find(|(name, _)| is(1, name))
+        {
+            Kind::Metadata(next(&mut metadata), *found)
+        } else {
+            Kind::Auxiliary
+        };
+        all.push(column(name, kind));
     }
-    Ok(columns)
+    all.extend([column("distance", Kind::Distance), column("k", Kind::K)]);
+    Ok(Columns {
+        has_text_key: all[0].kind == Kind::Key(ValueType::Text),
+        all,
+    })
 }

@@ -10,27 +10,24 @@
 //! | frees its state even if DROP TABLE fails | the table is no longer called |
 //! | loses its shadow tables in ALTER TABLE RENAME | the statement is rejected |
 //! | may rank a row without a distance first | the search gets a constraint on the distance |
-//! | compares metadata unlike SQLite | the filter is rewritten or rejected |
-//! | doesn't learn of other conditions on metadata | the search is rejected |
+//! | misreads some filters, and leaves others to SQLite | a search has its own plan |
 //! | takes NULL or any text for an integer key | the lookup returns no rows |
 //! | ignores an UPDATE of an integer key | the statement is rejected |
-//! | finds nothing if an IN list of text keys has a missing key | the search is rejected |
-//! | confuses distant keys in an IN list of integer keys | the search is rejected |
 //!
 //! All `x_` functions require the arguments that <https://sqlite.org/vtab.html> specifies.
 
 use super::library;
-use super::running_text::check_running_text;
-use super::vector_arguments::{Argument, Failure, array};
-use super::vector_conditions::{self, Searched};
-use super::vector_input::{Columns, check_finite, check_vector, parse_columns};
-use super::vector_keys::check_integer_keys;
-use super::vector_search::{SEARCH_PLAN, Search, check_plan};
+use super::vector_arguments::{Argument, Failure, OwnedArgument, array, sqlite_string};
+use super::vector_input::{Kind, Schema, check_finite, check_vector, parse_columns};
+use super::vector_plan::{Term, parse_terms, plan_search};
+use super::vector_program::{KeyEquality, check_searches};
+use super::vector_search::{Library, Neighbor, SEARCH_PLAN, Search};
 use crate::meter::with_overdraft;
 use rusqlite::ffi::{self, sqlite3_module, sqlite3_value, sqlite3_vtab, sqlite3_vtab_cursor};
 use rusqlite::{Connection, Error};
 use sqlrep_lexer::quote;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell, UnsafeCell};
+use std::collections::VecDeque;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr;
 use std::sync::Arc;
@@ -39,8 +36,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The plan of a lookup by key, which is the only argument.
 const LOOKUP_PLAN: &CStr = c"2!___";
 
-/// The arguments of `xUpdate` that precede the columns: the old key, the new rowid and the new key.
-const KEY_ARGUMENTS: usize = 3;
+/// The arguments of `xUpdate` that precede the columns: the old key and the new rowid.
+const KEY_ARGUMENTS: usize = 2;
 
 // SAFETY: the fields are an integer and optional function pointers, for which zero is valid.
 const NO_METHODS: sqlite3_module = unsafe { std::mem::zeroed() };
@@ -84,16 +81,13 @@ struct Registered {
 
 #[repr(C)]
 struct Table {
-    base: sqlite3_vtab,
+    /// SQLite changes this while a search runs a query on the same table.
+    base: UnsafeCell<sqlite3_vtab>,
     /// sqlite-vec's table.
     inner: *mut sqlite3_vtab,
     connection: *mut ffi::sqlite3,
     module: Registered,
-    /// The name of the table, in lower case.
-    name: String,
-    /// The qualified and quoted name of the shadow table that has the keys.
-    rowids: String,
-    columns: Columns,
+    schema: Schema,
     /// Whether `xUpdate` is running. A foreign key on a shadow table could call it again.
     updating: Cell<bool>,
     /// Whether a failed DROP TABLE has freed the state of `inner`.
@@ -105,8 +99,16 @@ struct Cursor {
     base: sqlite3_vtab_cursor,
     /// sqlite-vec's cursor.
     inner: *mut sqlite3_vtab_cursor,
-    /// Whether the statement's text has passed its check. A join searches once for each row.
-    is_text_checked: Cell<bool>,
+    /// The plan whose statement has passed its check. A join searches once for each row.
+    checked: RefCell<Option<(String, KeyEquality)>>,
+    /// The remaining rows of a search that ran as a query. `inner` has looked up the first.
+    found: RefCell<VecDeque<Neighbor>>,
+}
+
+/// A cursor during one of its methods.
+struct Active<'a> {
+    table: &'a Table,
+    cursor: &'a Cursor,
 }
 
 pub(super) fn install(
@@ -166,13 +168,6 @@ fn checked(call: impl FnOnce() -> Option<c_int>) -> Result<(), Failure> {
     }
 }
 
-/// Copies `text` to memory that SQLite frees. Returns null if that fails.
-fn sqlite_string(text: String) -> *mut c_char {
-    let text = CString::new(text).unwrap_or_default();
-    // SAFETY: the format takes one NUL-terminated string.
-    unsafe { ffi::sqlite3_mprintf(c"%s".as_ptr(), text.as_ptr()) }
-}
-
 /// Runs `act` on the table, and passes its failure to SQLite.
 ///
 /// # Safety
@@ -199,26 +194,26 @@ unsafe fn with_table(
         Failure::Library(code) => (code, unsafe { std::mem::take(&mut (*inner).zErrMsg) }),
         Failure::Rejected(message) => (ffi::SQLITE_ERROR, sqlite_string(message)),
     };
-    // SAFETY: `own` is no longer used.
-    let previous = unsafe { std::mem::replace(&mut (*table).zErrMsg, message) };
+    // SAFETY: nothing else is using the message.
+    let previous = unsafe { std::mem::replace(&mut (*own.base.get()).zErrMsg, message) };
     // SAFETY: the message is null or was allocated by SQLite.
     unsafe { ffi::sqlite3_free(previous.cast()) };
     code
 }
 
-/// Like [`with_table`], for a cursor. `act` also receives sqlite-vec's cursor.
+/// Like [`with_table`], for a cursor.
 ///
 /// # Safety
 ///
 /// `cursor` was returned by [`x_open`], and is still open.
 unsafe fn with_cursor(
     cursor: *mut sqlite3_vtab_cursor,
-    act: impl FnOnce(&Table, *mut sqlite3_vtab_cursor) -> Result<(), Failure>,
+    act: impl FnOnce(Active<'_>) -> Result<(), Failure>,
 ) -> c_int {
     // SAFETY: the caller guarantees it.
     let cursor = unsafe { &*cursor.cast::<Cursor>() };
     // SAFETY: a table stays connected while it has a cursor.
-    unsafe { with_table(cursor.base.pVtab, |table| act(table, cursor.inner)) }
+    unsafe { with_table(cursor.base.pVtab, |table| act(Active { table, cursor })) }
 }
 
 impl Table {
@@ -247,50 +242,6 @@ impl Table {
         unsafe { Connection::from_handle(self.connection) }
     }
 
-    fn check_conditions(&self) -> Result<(), Failure> {
-        let table = Searched {
-            name: &self.name,
-            columns: &self.columns.roles,
-        };
-        check_running_text(&self.sqlite()?, |sql, tokens| {
-            vector_conditions::check(table, sql, tokens)
-        })
-    }
-
-    /// Rejects an IN list that contains both existing and missing keys. This moves `cursor`.
-    fn check_keys(&self, cursor: *mut sqlite3_vtab_cursor, list: Argument) -> Result<(), Failure> {
-        let (mut found, mut missing) = (false, false);
-        list.for_each_in_list(|key| {
-            let (plan, mut keys) = (LOOKUP_PLAN.as_ptr(), [key]);
-            self.call(|methods| {
-                let keys = keys.as_mut_ptr().cast();
-                // SAFETY: the cursor is open, and the plan takes one argument.
-                Some(unsafe { methods.xFilter?(cursor, 0, plan, 1, keys) })
-            })?;
-            // SAFETY: the cursor is open.
-            let at_end = self.module.methods.xEof.map(|eof| unsafe { eof(cursor) });
-            found |= at_end == Some(0);
-            missing |= at_end != Some(0);
-            Ok(())
-        })?;
-        match found && missing {
-            true => Err(Failure::Rejected(
-                "the IN list of a vec0 search contains a text key that isn't in the table; select \
-                 the keys from the table with a subquery"
-                    .to_owned(),
-            )),
-            false => Ok(()),
-        }
-    }
-
-    /// Returns the message that sqlite-vec's last method has left.
-    fn message(&self) -> Option<CString> {
-        // SAFETY: the table is connected, and none of its methods is running.
-        let message = unsafe { (*self.inner).zErrMsg };
-        // SAFETY: a message is NUL-terminated.
-        (!message.is_null()).then(|| unsafe { CStr::from_ptr(message) }.to_owned())
-    }
-
     /// Closes the BLOBs that are open for writing. Each is a statement without SQL text.
     fn close_blobs(&self) {
         let mut previous = ptr::null_mut();
@@ -310,6 +261,92 @@ impl Table {
                 unsafe { ffi::sqlite3_finalize(statement) };
             }
         }
+    }
+}
+
+impl Library for Active<'_> {
+    fn filter(&self, number: c_int, plan: &CStr, arguments: &[Argument]) -> Result<(), Failure> {
+        let count = c_int::try_from(arguments.len()).unwrap_or(c_int::MAX);
+        let values = arguments.as_ptr().cast_mut().cast();
+        let inner = self.cursor.inner;
+        self.table.call(|methods| {
+            // SAFETY: the cursor is open. The plan describes the arguments, which are only read.
+            Some(unsafe { methods.xFilter?(inner, number, plan.as_ptr(), count, values) })
+        })
+    }
+
+    fn message(&self) -> Option<CString> {
+        // SAFETY: the table is connected, and none of its methods is running.
+        let message = unsafe { (*self.table.inner).zErrMsg };
+        // SAFETY: a message is NUL-terminated.
+        (!message.is_null()).then(|| unsafe { CStr::from_ptr(message) }.to_owned())
+    }
+}
+
+impl Active<'_> {
+    fn find_nothing(&self) {
+        // sqlite-vec empties the cursor before it rejects an empty plan.
+        drop(self.filter(0, c"", &[]));
+    }
+
+    /// Runs the search on the column `number` that `plan` describes.
+    fn search(
+        &self,
+        number: c_int,
+        plan: &str,
+        terms: Vec<Term>,
+        arguments: &[Argument],
+    ) -> Result<(), Failure> {
+        let sqlite = self.table.sqlite()?;
+        let equality = match self.cursor.checked.take() {
+            Some((checked, equality)) if checked == plan => equality,
+            _ => check_searches(&sqlite, plan)?,
+        };
+        self.cursor.checked.replace(Some((plan.into(), equality)));
+        let table = &self.table.schema;
+        let column = table.columns.get(number);
+        let (Some((column_name, Kind::Vector(column))), [vector, k, operands @ ..]) =
+            (column.map(|it| (&it.name, it.kind)), arguments)
+        else {
+            return Err(Failure::Library(ffi::SQLITE_MISUSE));
+        };
+        vector.check(check_vector)?;
+        let mut search = Search {
+            sqlite: &sqlite,
+            table,
+            column_name,
+            column,
+            vector: *vector,
+            k: k.integer(),
+            conditions: Vec::new(),
+        };
+        for (term, operand) in terms.into_iter().zip(operands) {
+            if term != Term::KEY_EQUALS || equality == KeyEquality::Filter {
+                search.add(term, *operand)?;
+            }
+        }
+        let Some(found) = search.run(self)? else {
+            return Ok(());
+        };
+        self.cursor.found.replace(found.into());
+        self.look_up_found()
+    }
+
+    /// Moves sqlite-vec's cursor to the first of the found rows that still exists.
+    fn look_up_found(&self) -> Result<(), Failure> {
+        let mut found = self.cursor.found.borrow_mut();
+        while let Some(first) = found.front() {
+            let key = OwnedArgument::new(&self.table.sqlite()?, &first.key)?;
+            self.filter(0, LOOKUP_PLAN, &[key.argument()])?;
+            let eof = self.table.module.methods.xEof;
+            // SAFETY: the cursor is open.
+            if eof.is_some_and(|eof| unsafe { eof(self.cursor.inner) } == 0) {
+                return Ok(());
+            }
+            found.pop_front();
+        }
+        self.find_nothing();
+        Ok(())
     }
 }
 
@@ -362,13 +399,15 @@ unsafe extern "C" fn x_construct<const CREATE: bool>(
     });
     if code == ffi::SQLITE_OK {
         let own = Box::new(Table {
-            base: sqlite3_vtab::default(),
+            base: UnsafeCell::default(),
             inner,
             connection,
             module,
-            name: name.to_ascii_lowercase(),
-            rowids: format!("{}.{}", quote(database), quote(&format!("{name}_rowids"))),
-            columns,
+            schema: Schema {
+                name: format!("{}.{}", quote(database), quote(name)),
+                rowids: format!("{}.{}", quote(database), quote(&format!("{name}_rowids"))),
+                columns,
+            },
             updating: Cell::new(false),
             unusable: Cell::new(false),
         });
@@ -435,17 +474,18 @@ unsafe extern "C" fn x_update(
     // SAFETY: SQLite passes `count` values.
     let arguments: &[Argument] = unsafe { array(values.cast(), count) };
     let update = |table: &Table| {
-        for column in &table.columns.vectors {
-            let Some(vector) = arguments.get(KEY_ARGUMENTS + column.position) else {
+        let columns = &table.schema.columns;
+        for (column, value) in columns.all.iter().zip(arguments.iter().skip(KEY_ARGUMENTS)) {
+            let Kind::Vector(vector) = column.kind else {
                 continue;
             };
-            vector.check(check_vector)?;
-            if column.has_floats && !table.module.stores_nan {
-                vector.check(check_finite)?;
+            value.check(check_vector)?;
+            if vector.has_floats() && !table.module.stores_nan {
+                value.check(check_finite)?;
             }
         }
         if let [old, _, new, ..] = arguments
-            && !table.columns.has_text_key
+            && !columns.has_text_key
             && old.kind() != ffi::SQLITE_NULL
             && old.to_integer() != new.to_integer()
         {
@@ -486,14 +526,13 @@ unsafe extern "C" fn x_best_index(
     index: *mut ffi::sqlite3_index_info,
 ) -> c_int {
     let plan = |table: &Table| {
+        // A replicated write gets sqlite-vec's plan, whose errors are replicated state.
         // SAFETY: this is SQLite's argument.
-        table.call(|it| Some(unsafe { it.xBestIndex?(table.inner, index) }))?;
-        match table.module.deterministic {
-            // `x_filter` rejects the search, with a message that is replicated state.
-            true => Ok(()),
-            // SAFETY: this is SQLite's argument, which sqlite-vec has filled in.
-            false => unsafe { check_plan(index) },
+        if !table.module.deterministic && unsafe { plan_search(&table.schema.columns, index) }? {
+            return Ok(());
         }
+        // SAFETY: as above.
+        table.call(|it| Some(unsafe { it.xBestIndex?(table.inner, index) }))
     };
     // SAFETY: SQLite passes a connected table.
     unsafe { with_table(table, plan) }
@@ -516,7 +555,8 @@ unsafe extern "C" fn x_open(
     let own = Box::new(Cursor {
         base: sqlite3_vtab_cursor::default(),
         inner,
-        is_text_checked: Cell::new(false),
+        checked: RefCell::default(),
+        found: RefCell::default(),
     });
     // SAFETY: `cursor` is valid for a write.
     unsafe { cursor.write(Box::into_raw(own).cast()) };
@@ -556,73 +596,50 @@ unsafe extern "C" fn x_filter(
 ) -> c_int {
     // SAFETY: SQLite passes `count` values.
     let arguments: &[Argument] = unsafe { array(values.cast(), count) };
-    // SAFETY: a plan is NUL-terminated. `vec_each` has none.
-    let steps = (!plan.is_null()).then(|| unsafe { CStr::from_ptr(plan) }.to_bytes());
-    let search = steps.and_then(|steps| steps.strip_prefix(&[SEARCH_PLAN]));
-    // SAFETY: SQLite passes an open cursor.
-    let is_text_checked = &unsafe { &*cursor.cast::<Cursor>() }.is_text_checked;
-    let filter = |table: &Table, inner| {
-        let run = |plan, arguments: &[Argument]| {
-            let count = c_int::try_from(arguments.len()).unwrap_or(c_int::MAX);
-            let values = arguments.as_ptr().cast_mut().cast();
-            // SAFETY: `plan` is NUL-terminated or SQLite's, and describes the arguments, which
-            // sqlite-vec only reads.
-            table.call(|it| Some(unsafe { it.xFilter?(inner, number, plan, count, values) }))
+    // SAFETY: a plan is NUL-terminated. `vec_each` has none, and ignores it.
+    let plan = (!plan.is_null()).then(|| unsafe { CStr::from_ptr(plan) });
+    let filter = |active: Active<'_>| {
+        active.cursor.found.take();
+        let Some(plan) = plan else {
+            if let Some(vector) = arguments.first() {
+                vector.check(check_vector)?;
+            }
+            return active.filter(number, c"", arguments);
         };
-        let find_nothing = || {
-            // sqlite-vec empties the cursor before it rejects an empty plan.
-            drop(run(c"".as_ptr(), arguments));
-            Ok(())
-        };
-        if search.is_some() && table.module.deterministic {
+        let text = plan.to_string_lossy();
+        if let Some(terms) = parse_terms(&text) {
+            return active.search(number, &text, terms, arguments);
+        }
+        if plan.to_bytes().starts_with(&[SEARCH_PLAN]) {
             return Err(Failure::Rejected(
                 "MATCH on a vec0 table isn't allowed in a request that writes: its distances \
                  differ between nodes; send it as a query, or sort by a vec_distance function"
                     .to_owned(),
             ));
         }
-        if search.is_some() && !is_text_checked.get() {
-            table.check_conditions()?;
-            is_text_checked.set(true);
-        }
-        if let Some(vector) = arguments
-            .first()
-            .filter(|_| search.is_some() || steps.is_none())
-        {
-            vector.check(check_vector)?;
-        }
-        let mut described = search.unwrap_or_default().chunks(4).zip(arguments);
-        // `[` marks an IN list of keys.
-        let keys = described.find(|(step, _)| step.starts_with(b"["));
-        match keys {
-            Some((_, keys)) if table.columns.has_text_key => table.check_keys(inner, *keys)?,
-            Some((_, keys)) => check_integer_keys(&table.sqlite()?, &table.rowids, *keys)?,
-            None => {}
-        }
-        let is_impossible_key = steps == Some(LOOKUP_PLAN.to_bytes())
-            && !table.columns.has_text_key
+        let is_impossible_key = plan == LOOKUP_PLAN
+            && !active.table.schema.columns.has_text_key
             && arguments.first().and_then(|key| key.to_integer()).is_none();
         if is_impossible_key {
-            return find_nothing();
+            active.find_nothing();
+            return Ok(());
         }
-        let Some(steps) = search else {
-            return run(plan, arguments);
-        };
-        // SAFETY: the connection outlives its tables.
-        let search = unsafe { Search::new(table.connection, &table.columns, steps, arguments) }?;
-        let Some(search) = search else {
-            return find_nothing();
-        };
-        let result = run(search.plan().as_ptr(), search.arguments());
-        result.map_err(|failure| search.explain(failure, table.message().as_deref()))
+        active.filter(number, plan, arguments)
     };
     // SAFETY: SQLite passes an open cursor.
     unsafe { with_cursor(cursor, filter) }
 }
 
 unsafe extern "C" fn x_next(cursor: *mut sqlite3_vtab_cursor) -> c_int {
-    // SAFETY: the cursor is open.
-    let next = |table: &Table, inner| table.call(|it| Some(unsafe { it.xNext?(inner) }));
+    let next = |active: Active<'_>| {
+        let Active { table, cursor } = active;
+        let previous = cursor.found.borrow_mut().pop_front();
+        match previous {
+            Some(_) => active.look_up_found(),
+            // SAFETY: the cursor is open.
+            None => table.call(|methods| Some(unsafe { methods.xNext?(cursor.inner) })),
+        }
+    };
     // SAFETY: SQLite passes an open cursor.
     unsafe { with_cursor(cursor, next) }
 }
@@ -632,17 +649,26 @@ unsafe extern "C" fn x_column(
     context: *mut ffi::sqlite3_context,
     column: c_int,
 ) -> c_int {
-    let read = |table: &Table, inner| {
+    let read = |Active { table, cursor }: Active<'_>| {
+        if let Some(row) = cursor.found.borrow().front()
+            && table.schema.columns.get(column).map(|it| it.kind) == Some(Kind::Distance)
+        {
+            // SAFETY: this is SQLite's argument.
+            unsafe { ffi::sqlite3_result_double(context, row.distance.into()) };
+            return Ok(());
+        }
         // SAFETY: these are SQLite's arguments.
-        table.call(|methods| Some(unsafe { methods.xColumn?(inner, context, column) }))
+        table.call(|methods| Some(unsafe { methods.xColumn?(cursor.inner, context, column) }))
     };
     // SAFETY: SQLite passes an open cursor.
     unsafe { with_cursor(cursor, read) }
 }
 
 unsafe extern "C" fn x_rowid(cursor: *mut sqlite3_vtab_cursor, rowid: *mut i64) -> c_int {
-    // SAFETY: this is SQLite's argument.
-    let read = |table: &Table, inner| table.call(|it| Some(unsafe { it.xRowid?(inner, rowid) }));
+    let read = |Active { table, cursor }: Active<'_>| {
+        // SAFETY: this is SQLite's argument.
+        table.call(|methods| Some(unsafe { methods.xRowid?(cursor.inner, rowid) }))
+    };
     // SAFETY: SQLite passes an open cursor.
     unsafe { with_cursor(cursor, read) }
 }
