@@ -14,7 +14,7 @@ const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 pub(crate) fn failure(code: u64, message: &str) -> Vec<u8> {
     let mut writer = Writer::new(0, 0);
     writer.word(code);
-    writer.text(message);
+    writer.text(&sqlrep_lexer::shorten_message(message));
     writer.end()
 }
 

@@ -15,7 +15,7 @@ use sqlrep_connection::{ConnectionError, LOCKED_MESSAGE};
 use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_service::messages::SQL_ERROR;
 use sqlrep_service::{End, SessionError};
-use sqlrep_sql::SqlError;
+use sqlrep_sql::{SqlError, shorten_message};
 
 const BUSY: i32 = 5;
 const READONLY: i32 = 8;
@@ -130,7 +130,7 @@ impl HranaError {
         };
         match is_locked {
             true => format!("{SQL_ERROR}{LOCKED_MESSAGE}"),
-            false => self.to_string(),
+            false => shorten_message(self.to_string()).into_owned(),
         }
     }
 

@@ -14,10 +14,12 @@
 //! such a change requires a new version of the execution rules (`sqlrep_sql::Rules`).
 #![forbid(unsafe_code)]
 
+mod excerpt;
 mod kind;
 mod split;
 mod token;
 
+pub use excerpt::shorten_message;
 pub use kind::{Pragma, StatementKind, classify};
 pub use split::{Boundary, StatementSplitter, statements, terminator};
 pub use token::{Tokens, WHITESPACE, quote, tokens, unquote};

@@ -115,7 +115,7 @@ pub enum ScriptError {
         reason: String,
     },
     /// A statement failed in SQLite.
-    #[error("line {line}: {statement}: {message}")]
+    #[error("line {line}: {statement}: {}", sqlrep_lexer::shorten_message(message))]
     Statement {
         /// The line on which the statement begins.
         line: u64,

@@ -12,6 +12,7 @@
 
 use crate::SqlError;
 use rusqlite::ffi;
+use sqlrep_lexer::shorten_message;
 use std::borrow::Cow;
 
 /// Fragments of the messages with code `SQLITE_AUTH`, and their replacements.
@@ -96,11 +97,11 @@ impl SqlError {
     /// Returns the message to show to a client.
     ///
     /// [`message`](Self::message) is replicated state, so its wording can never change. This method
-    /// rewords some of the server's own messages, and returns SQLite's messages unchanged. Do not
-    /// store or compare the result.
+    /// rewords some of the server's own messages, and omits most of a huge value. Do not store or
+    /// compare the result.
     #[must_use]
     pub fn client_message(&self) -> Cow<'_, str> {
-        reword(self.code, &self.message)
+        shorten_message(reword(self.code, &self.message))
     }
 }
 
@@ -139,6 +140,15 @@ mod tests {
             let reworded = error.client_message();
             assert!(reworded.ends_with(expected), "{reworded}");
         }
+    }
+
+    #[test]
+    fn only_the_start_of_a_huge_value_is_shown() {
+        let message = format!("near \"{}\": syntax error", "é".repeat(1 << 20));
+        let error = error(ffi::SQLITE_ERROR, &message);
+        let shown = error.client_message();
+        assert!(shown.len() < 5000, "{}", shown.len());
+        assert!(shown.starts_with("near \"é") && shown.ends_with("é\": syntax error"));
     }
 
     #[test]

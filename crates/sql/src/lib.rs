@@ -89,7 +89,7 @@ pub use request::{Begin, Parameter, Request, Shape, Statement};
 pub use rules::Rules;
 pub use schema::SchemaCheck;
 pub use settings::SqlSettings;
-pub use sqlrep_lexer::{StatementSplitter, tokens};
+pub use sqlrep_lexer::{StatementSplitter, shorten_message, tokens};
 pub use sqlrep_vfs::ConnectionCounters;
 pub use text::makes_temporary;
 pub use value::Value;

@@ -121,7 +121,9 @@ fn write_note(text: &str, transient_columns: usize) {
 
 /// Prints an error in the same format as clap, with any secrets from the command line redacted.
 pub(crate) fn error(text: impl std::fmt::Display) {
-    note(&secrets::redact(&format!("error: {text}\n")));
+    note(&sqlrep_lexer::shorten_message(secrets::redact(&format!(
+        "error: {text}\n"
+    ))));
 }
 
 fn write(to: &mut impl Write, text: &str) -> io::Result<()> {

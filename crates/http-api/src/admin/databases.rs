@@ -29,7 +29,7 @@ pub(crate) async fn handle(
     };
     // libSQL's clients expect the message in an object.
     let (mut response, rejection) = (
-        respond(json!({ "error": error.to_string() })),
+        respond(json!({ "error": sqlrep_lexer::shorten_message(error.to_string()) })),
         error_response(&error, false),
     );
     let (mut head, _) = rejection.into_parts();

@@ -28,6 +28,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER
 use sqlrep_access::JwtRejection;
 use sqlrep_changes::Cursor;
 use sqlrep_core::{CatalogError, ReadError, Retry, WriteError};
+use sqlrep_lexer::shorten_message;
 use sqlrep_service::catalog::DatabaseError;
 use sqlrep_service::gate::Denial;
 use sqlrep_service::messages::{NAMESPACE, NO_USER};
@@ -388,7 +389,7 @@ pub(crate) fn empty(status: StatusCode) -> Response {
 
 /// Builds a plain-text error response, as Go's `http.Error` does.
 fn text(status: StatusCode, message: &str) -> Response {
-    let mut response = plain(status, format!("{message}\n"));
+    let mut response = plain(status, format!("{}\n", shorten_message(message)));
     response
         .headers_mut()
         .insert(NOSNIFF, HeaderValue::from_static("nosniff"));

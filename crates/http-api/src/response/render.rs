@@ -94,7 +94,7 @@ pub(crate) fn results_not_stored(text: &str) -> Vec<u8> {
 /// Renders the response to a request that failed without results.
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut out = b"{\"results\":[],\"error\":".to_vec();
-    json::string(&mut out, text);
+    json::string(&mut out, &sqlrep_lexer::shorten_message(text));
     out.push(b'}');
     out
 }
