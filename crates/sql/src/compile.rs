@@ -20,6 +20,18 @@ use crate::procedure::Procedure;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement};
 use sqlrep_alter::AlterColumn;
+use std::borrow::Cow;
+
+/// Returns the text from which to create a [`Batch`]. Unless it ends with NUL, SQLite copies all of
+/// its remainder for each statement. The copies count toward the memory limit, so the rules before
+/// [`Rules::V11`] still make them.
+pub(crate) fn terminate(sql: &str, rules: Rules) -> Cow<'_, str> {
+    let has_several = || sql.trim_end().trim_end_matches(';').contains(';');
+    match rules >= Rules::V11 && has_several() {
+        true => [sql, "\0"].concat().into(),
+        false => sql.into(),
+    }
+}
 
 /// Compiles the next statement of `batch`, which was created from `sql`. Returns `None` at the end
 /// of the text. After an error, `batch` must not be used again.
@@ -68,7 +80,10 @@ fn parse_alter_column<'s>(sql: &'s str, error: &rusqlite::Error) -> Option<(Alte
     let rusqlite::Error::SqlInputError { sql: rest, .. } = error else {
         return None;
     };
-    AlterColumn::parse(sql.get(sql.len().checked_sub(rest.len())?..)?)
+    let rest = sql.get(sql.len().checked_sub(rest.len())?..)?;
+    let statements = rest.strip_suffix('\0').unwrap_or(rest);
+    let (alter, after) = AlterColumn::parse(statements)?;
+    Some((alter, &rest[statements.len() - after.len()..]))
 }
 
 /// Compiles a statement that stands for `alter`. Like `alter`, it writes and has no parameters or

@@ -525,15 +525,10 @@ impl Reader {
             Some(Err(_)) | None => {}
         }
         let mut last = None;
-        let mut batch = Batch::new(sqlite, &statement.sql);
+        let text = compile::terminate(&statement.sql, Rules::default());
+        let mut batch = Batch::new(sqlite, &text);
         loop {
-            let next = compile::next(
-                sqlite,
-                &self.guard,
-                &mut batch,
-                &statement.sql,
-                Rules::default(),
-            );
+            let next = compile::next(sqlite, &self.guard, &mut batch, &text, Rules::default());
             let Some((mut one, facts)) = next.map_err(|error| self.classify(error))? else {
                 return Ok(last);
             };
@@ -639,15 +634,10 @@ impl Reader {
     ) -> Result<bool, SqlFailure> {
         for statement in request.sql_statements() {
             let sqlite = self.connection.sqlite();
-            let mut batch = Batch::new(sqlite, &statement.sql);
+            let text = compile::terminate(&statement.sql, Rules::default());
+            let mut batch = Batch::new(sqlite, &text);
             loop {
-                match compile::next(
-                    sqlite,
-                    &self.guard,
-                    &mut batch,
-                    &statement.sql,
-                    Rules::default(),
-                ) {
+                match compile::next(sqlite, &self.guard, &mut batch, &text, Rules::default()) {
                     Ok(Some((one, facts))) if !what(&one, &facts) => return Ok(false),
                     Ok(Some(_)) => {}
                     Ok(None) => break,

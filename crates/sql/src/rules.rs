@@ -54,6 +54,7 @@ pub enum Rules {
     ///
     /// SQLite is 3.55.0, where all earlier rules had 3.54.1. REINDEX repairs an index whose
     /// expression has another result now, and a statement that fails on it gets an SQL error.
+    /// The remainder of a text with several statements no longer counts toward the memory limit.
     #[default]
     V11,
 }

@@ -428,16 +428,11 @@ impl WriterState {
         let mut last = None;
         let mut count = 0;
         let mut keep = None;
-        let mut batch = Batch::new(sqlite, &statement.sql);
+        let text = compile::terminate(&statement.sql, self.rules);
+        let mut batch = Batch::new(sqlite, &text);
         loop {
             let next = self.within_memory(connection, |state| {
-                let next = compile::next(
-                    sqlite,
-                    &state.guard,
-                    &mut batch,
-                    &statement.sql,
-                    state.rules,
-                );
+                let next = compile::next(sqlite, &state.guard, &mut batch, &text, state.rules);
                 let next = next.map_err(|error| state.classify(connection, error))?;
                 if let Some((one, facts)) = &next {
                     state.check_targets(connection, one, facts)?;

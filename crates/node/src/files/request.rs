@@ -12,8 +12,7 @@ use std::io::Read;
 
 /// Statements are joined into groups of about this many bytes, each of which has a single result.
 /// That keeps the reply small enough to be stored for a retry after a leader change, and the
-/// request below `statements_max`. Larger groups would be slow, because SQLite copies the remaining
-/// text for each statement.
+/// request below `statements_max`. Larger groups would be slow under the rules before version 11.
 const GROUP_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +38,7 @@ pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option
     let mut had_savepoint = false;
     // The current setting, and the setting under which all statements so far have run.
     let (mut foreign_keys, mut used) = (enforced, None);
-    for statement in Script::new(text) {
+    for statement in Script::new(text).with_statement_limit(bytes_max) {
         let sql = statement.ok()?.sql;
         count += 1;
         bytes += sql.len() as u64;

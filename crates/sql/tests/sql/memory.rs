@@ -357,3 +357,28 @@ fn idle_drafts_release_their_caches_when_the_pool_is_under_pressure() {
     }
     assert_eq!(pool.bytes_reserved(), 0);
 }
+
+/// SQLite copies the rest of a text for each statement unless the text is terminated. The copies
+/// take quadratic time, and the first one exceeds this limit.
+#[test]
+fn version_11_does_not_copy_a_text_for_each_of_its_statements() {
+    let padding = " ".repeat(100_000);
+    let text = format!("INSERT INTO t VALUES (1);{padding}").repeat(40)
+        + "ALTER TABLE t ALTER COLUMN a TO a INT";
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t (a)");
+    fixture.writer.set_memory_limit(2 << 20);
+    fixture.writer.begin_entry_under(Rules::V10);
+    assert!(fixture.error(&text).message.contains("bytes of memory"));
+    fixture.writer.begin_entry_under(Rules::V11);
+    fixture.run(&text);
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "40");
+
+    let query = Request::query(format!("SELECT 1;{padding}").repeat(40));
+    let mut reader = fixture.reader().with_memory_pool(&MemoryPool::new(2 << 20));
+    let reply = reader.run(&query, &ReadLimits::default()).unwrap();
+    assert!(
+        matches!(&reply.outcomes[..], [Outcome::Rows(_)]),
+        "{reply:?}"
+    );
+}
