@@ -4,6 +4,7 @@ use crate::HranaError;
 use crate::request::{NamedArg, Stmt, WireValue};
 use sqlrep_connection::parameter_names;
 use sqlrep_sql::Parameter;
+use std::collections::BTreeSet;
 
 /// Removes the prefix character from a parameter name.
 fn bare(name: &str) -> &str {
@@ -44,10 +45,8 @@ fn fit(names: &[Option<String>], args: &[WireValue], named: &[NamedArg]) -> Resu
             format!("the arguments don't match the parameters: {what}"),
         )
     };
-    let is_named = |name: &Option<String>| {
-        let name = name.as_deref().map(bare);
-        named.iter().any(|arg| Some(bare(&arg.name)) == name)
-    };
+    let given = BTreeSet::from_iter(named.iter().map(|arg| bare(&arg.name)));
+    let is_named = |name: &Option<String>| name.as_ref().is_some_and(|it| given.contains(bare(it)));
     let mut positions = names.iter().enumerate().filter(|(_, name)| !is_named(name));
     let taken = positions.by_ref().take(args.len()).count();
     if let Some((position, name)) = positions.next() {

@@ -2,6 +2,7 @@
 //! (<https://sqlite.org/lang_expr.html#varparam>).
 
 use sqlrep_lexer::tokens;
+use std::collections::BTreeSet;
 
 /// Largest parameter number that SQLite allows (`SQLITE_MAX_VARIABLE_NUMBER`).
 const NUMBER_MAX: usize = 32_766;
@@ -10,6 +11,7 @@ const NUMBER_MAX: usize = 32_766;
 #[must_use]
 pub fn parameter_names(sql: &str) -> Vec<Option<String>> {
     let mut names: Vec<Option<String>> = Vec::new();
+    let mut known = BTreeSet::new();
     let mut tokens = tokens(sql).peekable();
     while let Some(token) = tokens.next() {
         let name = match token {
@@ -30,7 +32,7 @@ pub fn parameter_names(sql: &str) -> Vec<Option<String>> {
             token if token.starts_with('$') => token.to_owned(),
             _ => continue,
         };
-        if !names.iter().flatten().any(|known| *known == name) {
+        if known.insert(name.clone()) {
             names.push(Some(name));
         }
     }
@@ -61,6 +63,13 @@ mod tests {
             assert_eq!(named(sql), expected, "{sql}");
         }
         assert!(parameter_names("SELECT ?99999999999999999999999, ?4000000000").len() < 2);
+    }
+
+    /// Comparing each name with all earlier ones would not finish.
+    #[test]
+    fn a_huge_number_of_names_is_counted() {
+        let sql = String::from_iter((0..300_000).map(|number| format!(":p{number},")));
+        assert_eq!(parameter_names(&sql).len(), 300_000);
     }
 
     proptest! {

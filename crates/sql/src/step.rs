@@ -8,6 +8,7 @@ use crate::{Parameter, Rows, Value};
 use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{Row, Statement, ToSql, ffi};
 use sqlrep_vfs::read_value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The parameters of an SQL text, which its statements consume from left to right.
@@ -15,17 +16,23 @@ pub(crate) struct Arguments<'a> {
     all: &'a [Parameter],
     /// The parameters that have not been consumed yet.
     positional: std::slice::Iter<'a, Parameter>,
-    has_names: bool,
+    /// The last value of each name.
+    named: BTreeMap<&'a str, &'a Value>,
 }
 
 impl<'a> Arguments<'a> {
     pub(crate) fn new(all: &'a [Parameter]) -> Self {
-        let is_named = |one: &Parameter| matches!(one, Parameter::Named(..));
         let bindable = &all[..all.len() - usize::from(text_bytes::is_requested(all))];
+        let mut named = BTreeMap::new();
+        for parameter in bindable {
+            if let Parameter::Named(name, value) = parameter {
+                named.insert(name.as_str(), value);
+            }
+        }
         Self {
             all,
             positional: all.iter(),
-            has_names: bindable.iter().any(is_named),
+            named,
         }
     }
 
@@ -49,7 +56,7 @@ impl<'a> Arguments<'a> {
     pub(crate) fn bind(&mut self, statement: &mut Statement<'_>) -> Result<(), Halt> {
         let wanted = statement.parameter_count();
         for index in 1..=wanted {
-            let name = self.has_names.then(|| statement.parameter_name(index));
+            let name = (!self.named.is_empty()).then(|| statement.parameter_name(index));
             let named = name.flatten().and_then(|name| self.named(name));
             let Some(value) = named.or_else(|| self.next_positional()) else {
                 let given = self.all.len();
@@ -66,11 +73,7 @@ impl<'a> Arguments<'a> {
     }
 
     fn named(&self, sigil_and_name: &str) -> Option<&'a Value> {
-        let wanted_name = sigil_and_name.get(1..)?;
-        self.all.iter().rev().find_map(|one| match one {
-            Parameter::Named(name, value) if name == wanted_name => Some(value),
-            _ => None,
-        })
+        self.named.get(sigil_and_name.get(1..)?).copied()
     }
 }
 
