@@ -198,6 +198,8 @@ fn builder(options: &Options) -> http1::Builder {
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(options.header_timeout)
+        // The buffer's limit isn't exact, because one read may exceed it.
+        .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(HEAD_BYTES_MAX);
     builder
 }

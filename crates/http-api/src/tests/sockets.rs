@@ -342,13 +342,14 @@ async fn total_size_of_large_responses_is_limited() {
 #[tokio::test]
 async fn oversized_headers_are_rejected() {
     let (_, server) = start(Mock::new()).await;
-    let mut client = Client::to(&server).await;
     let filler = "a".repeat(66 << 10);
-    client
-        .send(&format!("GET /status HTTP/1.1\r\nX-Filler: {filler}"))
-        .await;
-    let (status, _) = client.receive().await;
-    assert_eq!(status, "HTTP/1.1 431 Request Header Fields Too Large");
+    for end in ["", "\r\n\r\n"] {
+        let mut client = Client::to(&server).await;
+        let request = format!("GET /status HTTP/1.1\r\nX-Filler: {filler}{end}");
+        client.send(&request).await;
+        let (status, _) = client.receive().await;
+        assert_eq!(status, "HTTP/1.1 431 Request Header Fields Too Large");
+    }
 }
 
 async fn wait_for_call(mock: &Mock) {
