@@ -98,7 +98,8 @@ impl Search<'_> {
     /// when it sorts and searches the list.
     fn supports_integer_keys(&self, list: Argument) -> Result<bool, Failure> {
         let sql = format!(
-            "SELECT ifnull((SELECT min(rowid) FROM {0}), 0), ifnull((SELECT max(rowid) FROM {0}), 0)",
+            "SELECT ifnull((SELECT min(rowid) FROM {0}), 0),
+                ifnull((SELECT max(rowid) FROM {0}), 0)",
             self.table.rowids
         );
         let read = |row: &rusqlite::Row<'_>| <(i64, i64)>::try_from(row);
