@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use sqlrep_ltx::Txid;
 use std::fmt;
 
-const NOTE: &str = "sqlrep-clock";
+pub(crate) const NOTE: &str = "sqlrep-clock";
 
 /// Largest difference between clocks that counts as ordinary skew, in milliseconds.
 pub(crate) const SKEW_MAX_MS: i64 = 10_000;

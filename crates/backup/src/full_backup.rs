@@ -7,6 +7,7 @@ use crate::error::{BackupError, local, settings};
 use crate::owner::Owner;
 use crate::store::{Content, NamedFiles, Store};
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::Path;
@@ -73,13 +74,9 @@ impl FullBackup {
         let (place, mut start) = (self.location()?, Vec::new());
         let mut chunks = self.store()?.read_named(&self.name).await?;
         while start.len() < HEADER_BYTES_MAX {
-            match chunks.next().await {
-                Ok(Some(chunk)) => start.extend_from_slice(&chunk),
-                Ok(None) => break,
-                Err(error) => {
-                    let source = error.into();
-                    return Err(BackupError::Store { place, source });
-                }
+            match chunks.try_next().await? {
+                Some(chunk) => start.extend_from_slice(&chunk),
+                None => break,
             }
         }
         check_key(&place, &start, self.destination.key())
@@ -158,7 +155,7 @@ impl FullBackup {
     pub async fn fetch_in(&self, directory: &Path) -> Result<NamedTempFile, BackupError> {
         let mut chunks = self.store()?.read_named(&self.name).await?;
         let mut file = crate::create_temp_file(directory, "download").map_err(local(directory))?;
-        while let Some(chunk) = chunks.next().await.map_err(local(file.path()))? {
+        while let Some(chunk) = chunks.try_next().await? {
             let failed = local(file.path());
             let write = tokio::task::spawn_blocking(move || file.write_all(&chunk).map(|()| file));
             let written = write.await.unwrap_or_else(|error| Err(error.into()));

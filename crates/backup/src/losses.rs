@@ -13,7 +13,7 @@ use crate::store::{FileId, Level, Store};
 use sqlrep_ltx::Txid;
 use std::collections::BTreeSet;
 
-const NOTE: &str = "sqlrep-lost";
+pub(crate) const NOTE: &str = "sqlrep-lost";
 
 /// Maximum number of transactions in the note. The oldest are dropped first.
 const LOSSES_MAX: usize = 1024;

@@ -38,7 +38,27 @@ pub(crate) enum Proof {
     TokenFile(PathBuf),
 }
 
+/// Returns the URL of the service that issues tokens, without a trailing slash.
+fn authority(variables: Variables<'_>) -> String {
+    let host = variables("AZURE_AUTHORITY_HOST");
+    let host = host.as_deref().unwrap_or("login.microsoftonline.com");
+    let scheme = if host.contains("://") { "" } else { "https://" };
+    format!("{scheme}{}", host.trim_end_matches('/'))
+}
+
 impl AzureSource {
+    /// Returns the endpoint of `account` if the authority is that of a national cloud.
+    pub(crate) fn national_endpoint(account: &str, variables: Variables<'_>) -> Option<String> {
+        let domain = match &*authority(variables).to_ascii_lowercase() {
+            "https://login.microsoftonline.us" => "usgovcloudapi.net",
+            "https://login.chinacloudapi.cn" | "https://login.partner.microsoftonline.cn" => {
+                "chinacloudapi.cn"
+            }
+            _ => return None,
+        };
+        Some(format!("https://{account}.blob.core.{domain}"))
+    }
+
     pub(crate) fn find(variables: Variables<'_>) -> Result<Self, String> {
         let secret = variables("AZURE_CLIENT_SECRET").map(|text| Proof::Secret(Secret::new(text)));
         let file =
@@ -50,11 +70,7 @@ impl AzureSource {
                     "incomplete Azure credentials: set AZURE_TENANT_ID and AZURE_CLIENT_ID".into(),
                 );
             };
-            let host = variables("AZURE_AUTHORITY_HOST");
-            let host = host
-                .as_deref()
-                .unwrap_or("https://login.microsoftonline.com");
-            let url = format!("{}/{tenant}/oauth2/v2.0/token", host.trim_end_matches('/'));
+            let url = format!("{}/{tenant}/oauth2/v2.0/token", authority(variables));
             return Ok(Self::Application { url, client, proof });
         }
         if variables("AZURE_CLIENT_CERTIFICATE_PATH").is_some() {

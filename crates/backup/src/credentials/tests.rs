@@ -434,6 +434,36 @@ async fn azure_uses_a_secret_a_workload_identity_or_a_managed_identity() {
     assert_eq!(sent[3].header("metadata"), "true");
 }
 
+#[tokio::test]
+async fn the_authority_of_an_azure_identity_selects_the_cloud() {
+    for line in [
+        "https://login.microsoftonline.com/ core.windows.net",
+        "https://login.microsoftonline.us/ core.usgovcloudapi.net",
+        "https://login.chinacloudapi.cn core.chinacloudapi.cn",
+        "login.partner.microsoftonline.cn core.chinacloudapi.cn",
+    ] {
+        let (authority, domain) = line.split_once(' ').unwrap();
+        let variables = [
+            ("AZURE_AUTHORITY_HOST", authority),
+            ("AZURE_CLIENT_SECRET", "hush"),
+            ("AZURE_TENANT_ID", "tenant"),
+            ("AZURE_CLIENT_ID", "client"),
+        ];
+        for (query, host) in [
+            ("", &*format!("account.blob.{domain}")),
+            ("?endpoint=https://store.test", "store.test"),
+            // A key has no authority, so the variable may be meant for another program.
+            ("?account-key=a2V5", "account.blob.core.windows.net"),
+        ] {
+            let url = format!("abs://account@box/app{query}");
+            let sent = requests(&url, &variables).await.unwrap();
+            assert!(sent.iter().all(|it| it.line().contains(" https://")));
+            let expected = format!("GET https://{host}/box/app/a");
+            assert_eq!(sent.last().unwrap().line(), expected);
+        }
+    }
+}
+
 /// The hosts are those that botocore resolves.
 #[tokio::test]
 async fn variables_select_fips_and_dual_stack_hosts() {

@@ -17,6 +17,7 @@ use crate::plan::Plan;
 use crate::store::listing::list_files;
 use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer::Writer;
+use crate::{clock_steps, losses};
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
 use std::time::Duration;
@@ -221,12 +222,20 @@ pub async fn resume(store: Arc<dyn Store>) -> Result<Writer, BackupError> {
     }
 }
 
-/// Deletes all files of a backup.
+/// Deletes everything that a named database's backup has stored.
 ///
 /// # Errors
 ///
 /// Fails if a request to the destination fails.
 pub async fn delete_all(store: &dyn Store) -> Result<(), BackupError> {
     let files = Vec::from_iter(list_files(store).await?.iter().map(|file| file.id));
-    delete_files(store, &files).await
+    delete_files(store, &files).await?;
+    // Until now, the notes have kept a restore from returning a wrong state.
+    for note in [clock_steps::NOTE, losses::NOTE] {
+        // Few backups have them, and a bucket with versions would record each deletion.
+        if store.note(note).await?.is_some() {
+            store.set_note(note, None).await?;
+        }
+    }
+    store.remove_directories().await
 }

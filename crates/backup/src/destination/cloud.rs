@@ -10,7 +10,7 @@ use crate::credentials::{
 use crate::environment::Variables;
 use crate::error::{BackupError, settings};
 use crate::https::Https;
-use crate::remote::{Bucket, ObjectStorage, SharedClient};
+use crate::remote::{AzureCompletions, Bucket, ObjectStorage, SharedClient};
 use crate::secret::Secret;
 use crate::store::KeyLayout;
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
@@ -83,13 +83,16 @@ fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Provider, Bac
     let missing = || settings("missing setting account-name for a destination of type abs");
     let account = account.ok_or_else(missing)?;
     check_name("account-name", &account)?;
+    let endpoint = match (given.take("endpoint"), &access) {
+        (Some(server), _) => Some(endpoint(&server)?),
+        // Only its own cloud accepts an identity's token. A key belongs to no authority.
+        (None, Access::Identity(_)) => AzureSource::national_endpoint(&account, variables),
+        (None, _) => None,
+    };
     Ok(Provider::Azure {
         account,
         access,
-        endpoint: given
-            .take("endpoint")
-            .map(|server| endpoint(&server))
-            .transpose()?,
+        endpoint,
     })
 }
 
@@ -104,7 +107,7 @@ fn check_name(setting: &str, name: &str) -> Result<(), BackupError> {
 }
 
 /// Returns the retry policy for one object store request. The backup writer has its own retry loop
-/// on top of this.
+/// on top of this, and so have downloads. The time limit counts from the start of the request.
 fn retry_policy() -> RetryConfig {
     RetryConfig {
         // The retries must take more than a second, in which R2 allows one write per key.
@@ -256,13 +259,22 @@ impl Cloud {
         Ok(Bucket::new(google.build()?))
     }
 
-    fn azure(&self, account: &str, access: &Access) -> Result<MicrosoftAzureBuilder, String> {
+    fn azure(
+        &self,
+        account: &str,
+        access: &Access,
+    ) -> Result<MicrosoftAzureBuilder, Box<dyn Error + Send + Sync>> {
+        let key = match access {
+            Access::Key(key) => Some(key.reveal()),
+            Access::Token(_) | Access::Identity(_) => None,
+        };
+        let client = AzureCompletions::wrap(self.clients.remote.clone(), account, key)?;
         let azure = MicrosoftAzureBuilder::new()
             .with_account(account)
             .with_container_name(&self.bucket)
             .with_allow_http(true)
             .with_retry(retry_policy())
-            .with_http_connector(SharedClient(self.clients.remote.clone()));
+            .with_http_connector(SharedClient(client));
         Ok(match access {
             Access::Key(key) => azure.with_access_key(key.reveal()),
             Access::Token(token) => azure.with_config(AzureConfigKey::SasKey, token.reveal()),
@@ -276,6 +288,8 @@ impl Cloud {
     fn google(&self) -> GoogleCloudStorageBuilder {
         GoogleCloudStorageBuilder::new()
             .with_bucket_name(&self.bucket)
+            // Files are deleted one at a time, and the client retries no failure inside a batch.
+            .with_disable_bulk_delete(true)
             .with_retry(retry_policy())
             .with_http_connector(SharedClient(self.clients.remote.clone()))
     }

@@ -186,6 +186,10 @@ impl Store for EncryptedStore {
         self.inner.set_note(name, text).await
     }
 
+    async fn remove_directories(&self) -> Result<(), BackupError> {
+        self.inner.remove_directories().await
+    }
+
     async fn has_directory(&self) -> Result<bool, BackupError> {
         self.inner.has_directory().await
     }

@@ -1,21 +1,23 @@
 //! Uploads objects to a bucket: in one request or in parts, and with or without the store's help in
 //! protecting an existing object.
 
+use super::completion::complete_if_new;
 use super::s3::S3Client;
 use super::unlisted::Unlisted;
 use crate::store::Content;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use hyper::StatusCode;
 use object_store::client::HttpErrorKind;
 use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
 use object_store::{
-    Attributes, Error, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
-    PutMultipartOptions, PutOptions, PutPayload,
+    Error, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions,
+    PutOptions, PutPayload, RetryError,
 };
-use sqlrep_env::Lock;
+use sqlrep_env::{Backoff, Lock};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -30,6 +32,10 @@ const PARTS_PLANNED: u64 = 8_000;
 
 /// Maximum size of an object that is uploaded twice to test the store's conditional writes.
 const PROBE_BYTES_MAX: usize = 1 << 20;
+
+/// The retries of a deletion that fails inside a batch. They resemble those of the client.
+const DELETION_RETRIES: usize = 5;
+const DELETION_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(1));
 
 /// An object store client that can also list keys by an arbitrary prefix.
 pub(crate) trait ListingStore: ObjectStore + PaginatedListStore {}
@@ -163,7 +169,7 @@ impl Bucket {
         } else if is_whole {
             return Ok(self.put(path, options, first).await?);
         } else if is_create && self.exists(path).await? {
-            // A multipart upload can't be made conditional.
+            // The condition would fail only after all parts have been sent.
             return Ok(false);
         }
         if let Some(s3) = &self.s3 {
@@ -179,9 +185,22 @@ impl Bucket {
                 tracing::info!(%error, "failed to look for abandoned multipart uploads");
             }
         }
-        self.put_parts(path, options.attributes, first, parts)
-            .await?;
-        Ok(true)
+        self.put_parts(path, options, first, parts).await
+    }
+
+    /// Deletes an object. Succeeds if it doesn't exist.
+    pub(super) async fn delete(&self, path: &Path) -> Result<(), Error> {
+        let mut backoff = DELETION_BACKOFF;
+        let mut retries = 0..DELETION_RETRIES;
+        loop {
+            match self.store.delete(path).await {
+                Ok(()) | Err(Error::NotFound { .. }) => return Ok(()),
+                Err(error) if is_temporary_in_batch(&error) && retries.next().is_some() => {
+                    tokio::time::sleep(backoff.advance()).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Lists the objects below `directory`, including recent uploads that the store omits.
@@ -281,10 +300,12 @@ impl Bucket {
     async fn put_parts(
         &self,
         path: &Path,
-        attributes: Attributes,
+        PutOptions {
+            mode, attributes, ..
+        }: PutOptions,
         first: PutPayload,
         mut parts: PartReader,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let options = PutMultipartOptions::from(attributes).with_retry_policy(Arc::new(PartRetry));
         let upload = self.store.put_multipart_opts(path, options).await?;
         self.uploading.lock().push(path.clone());
@@ -304,23 +325,52 @@ impl Bucket {
                     in_flight.join_next().await.transpose()?.transpose()?;
                 }
                 if is_last {
-                    upload.complete().await?;
-                    return Ok(());
+                    return Ok(self.complete(path, &mode, &mut **upload).await?);
                 }
                 (part, is_last) = parts.next().await?;
             }
             Err(format!("the file needs more than {PARTS_MAX} parts: increase part-size").into())
         };
-        let sent: Result<(), Failure> = sent.await;
-        if let Some(upload) = guard.upload.take().filter(|_| sent.is_err()) {
+        let sent: Result<bool, Failure> = sent.await;
+        if let Some(upload) = guard.upload.take().filter(|_| !matches!(sent, Ok(true))) {
             abort(upload).await;
         }
         sent
     }
+
+    /// Completes a multipart upload. In the mode `Create`, returns false if the object exists.
+    async fn complete(
+        &self,
+        path: &Path,
+        mode: &PutMode,
+        upload: &mut dyn MultipartUpload,
+    ) -> Result<bool, Error> {
+        if *mode != PutMode::Create {
+            return upload.complete().await.map(|_| true);
+        }
+        // Even a store with conditional writes may ignore the condition of this request.
+        Ok(!self.exists(path).await? && complete_if_new(upload).await?)
+    }
 }
 
-/// Returns whether the store rejected a request as unsupported. The client exposes the response
-/// only in its error message.
+/// Returns the status of the response that caused `error`.
+pub(super) fn status_of(error: &Error) -> Option<StatusCode> {
+    let error: &dyn std::error::Error = error;
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    causes.find_map(|cause| cause.downcast_ref::<RetryError>()?.status())
+}
+
+/// Returns whether a deletion got a temporary error inside a successful batch. On Azure, the client
+/// always sends a batch. It doesn't retry such an error, and has its status only in the message.
+fn is_temporary_in_batch(error: &Error) -> bool {
+    let message = error.to_string();
+    let status = message.rsplit_once("(code: ");
+    let status = status.and_then(|(_, rest)| rest.strip_suffix(')')?.parse::<u16>().ok());
+    matches!(status, Some(408 | 429 | 500 | 502..))
+}
+
+/// Returns whether the store rejected a request as unsupported. For the status 501, [`S3Client`]
+/// prevents retries with an error that has the response only in its message.
 fn is_not_implemented(error: &Error) -> bool {
     let message = error.to_string();
     message.contains("501 Not Implemented") || message.contains("<Code>NotImplemented<")

@@ -4,6 +4,7 @@
 //! Uploads keep the short retries of the client, because their callers must check their lease
 //! between attempts.
 
+use super::outage::Outage;
 use crate::https::read_small_body;
 use async_trait::async_trait;
 use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
@@ -12,19 +13,10 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use sqlrep_env::Backoff;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// Time after its first failure for which a request is retried.
-const RETRY_TIME: Duration = Duration::from_secs(30);
-
-/// The first and the longest delay between two attempts.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Maximum size of a response that is received as part of its attempt. It exceeds the ranges that a
-/// restore requests.
+/// restore requests. A whole file continues with [`resume`](super::resume) instead.
 const BUFFERED_BYTES_MAX: u64 = 4 << 20;
 
 /// Makes [`object_store`] use an existing client.
@@ -78,8 +70,7 @@ impl HttpService for Downloads {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return self.client.execute(request).await;
         }
-        let mut first_failure = None;
-        let mut backoff = BACKOFF;
+        let mut outage = Outage::new();
         loop {
             let error = match self.attempt(&request).await {
                 Ok(response) => return Ok(response),
@@ -90,11 +81,10 @@ impl HttpService for Downloads {
             if is_permanent || !self.has_responded.load(Ordering::Relaxed) {
                 return Err(error);
             }
-            if first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIME {
+            if !outage.wait().await {
                 // The client doesn't retry this kind.
                 return Err(HttpError::new(HttpErrorKind::Unknown, error));
             }
-            sleep(backoff.advance()).await;
         }
     }
 }

@@ -1,8 +1,11 @@
 //! The stores on other machines: object storage and SFTP.
 
 mod bucket;
+mod completion;
 mod downloads;
 mod object;
+mod outage;
+mod resume;
 mod s3;
 mod sftp;
 mod sftp_notes;
@@ -12,6 +15,7 @@ mod ssh;
 mod unlisted;
 
 pub(crate) use bucket::{Bucket, Conditions, Parts};
+pub(crate) use completion::AzureCompletions;
 pub(crate) use downloads::SharedClient;
 pub(crate) use object::ObjectStorage;
 pub(crate) use s3::{S3Client, S3Options};

@@ -1,15 +1,19 @@
 //! A backup store on S3, S3-compatible services, Google Cloud Storage or Azure Blob Storage.
 
-use super::bucket::{Bucket, Failure, PartReader};
+use super::bucket::{Bucket, Failure, PartReader, status_of};
+use super::resume::Download;
 use crate::error::{BackupError, settings};
 use crate::secret::Secret;
 use crate::store::file::database_bytes;
 use crate::store::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
 use crate::store::listing::remove_contained;
-use crate::store::{Content, FileId, KeyLayout, Level, Listings, NamedFiles, Store, StoredFile};
+use crate::store::{
+    Chunks, Content, FileId, KeyLayout, Level, Listings, NamedFiles, Store, StoredFile,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{TryStreamExt, stream};
+use hyper::StatusCode;
 use jiff::Timestamp;
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
@@ -83,9 +87,10 @@ impl ObjectStorage {
                 Ok(Some(objects.map(|object| object.location).collect()))
             }
             Err(Error::InvalidPath { .. }) => Ok(None),
-            // Servers such as MinIO don't allow such keys, and reject the prefix too. The client
-            // exposes the HTTP status only in its error message.
-            Err(error) if error.to_string().contains("400 Bad Request") => Ok(Some(Vec::new())),
+            // Servers such as MinIO don't allow such keys, and reject the prefix too.
+            Err(error) if status_of(&error) == Some(StatusCode::BAD_REQUEST) => {
+                Ok(Some(Vec::new()))
+            }
             Err(error) => Err(self.store_error(error)),
         }
     }
@@ -253,10 +258,8 @@ impl Store for ObjectStorage {
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
         let path = self.file(file)?;
         self.bucket.unlisted.remove(&path);
-        match self.bucket.store.delete(&path).await {
-            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.store_error(error)),
-        }
+        let deleted = self.bucket.delete(&path).await;
+        deleted.map_err(|error| self.store_error(error))
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
@@ -281,12 +284,9 @@ impl Store for ObjectStorage {
                 .put(&path, PutPayload::from(text))
                 .await
                 .map(drop),
-            None => self.bucket.store.delete(&path).await,
+            None => self.bucket.delete(&path).await,
         };
-        match done {
-            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.store_error(error)),
-        }
+        done.map_err(|error| self.store_error(error))
     }
 
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
@@ -341,29 +341,17 @@ impl NamedFiles for ObjectStorage {
         }
     }
 
-    async fn read_named(&self, name: &str) -> Result<Content, BackupError> {
-        let path = self.path(&self.key(name))?;
-        let found = self.bucket.store.get(&path).await;
-        let mut chunks = found
-            .map_err(|error| self.store_error(error))?
-            .into_stream();
-        let (to, content) = Content::pipe();
-        tokio::spawn(async move {
-            loop {
-                match chunks.try_next().await {
-                    Ok(Some(chunk)) => {
-                        if to.send_chunk(chunk).await.is_err() {
-                            return;
-                        }
-                    }
-                    Ok(None) => return to.end().await,
-                    Err(error) => {
-                        tracing::warn!(%error, "failed to download the backup file");
-                        return;
-                    }
-                }
-            }
+    async fn read_named(&self, name: &str) -> Result<Chunks, BackupError> {
+        let download = Download::start(self.bucket.clone(), self.path(&self.key(name))?).await;
+        let download = download.map_err(|error| self.store_error(error))?;
+        let chunks = stream::try_unfold(download, |mut download| async move {
+            Ok(download.next().await?.map(|chunk| (chunk, download)))
         });
-        Ok(content)
+        let this = self.clone();
+        let chunks = chunks.map_err(move |error: Failure| this.store_error(error));
+        Ok(Box::pin(chunks))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,6 +4,7 @@
 //! possible to add checksums and to follow a bucket to its region.
 
 use super::ABANDONED_AFTER;
+use super::completion::add_condition;
 use crate::credentials::{AmazonHosts, AmazonSource, Clients, Provider, is_region, time_until};
 use crate::https::read_small_body;
 use crate::secret::Secret;
@@ -90,6 +91,7 @@ fn permanent(error: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {
 impl HttpService for S3Client {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let digest = self.add_checksums(&mut request).await?;
+        let is_completion = add_condition(&mut request);
         let (mut may_move, mut may_refresh) = (true, true);
         loop {
             let region = self.0.region.lock().clone();
@@ -116,6 +118,10 @@ impl HttpService for S3Client {
                 (409, _) if is_conditional => {
                     let why = format!("{}: {body}", parts.status);
                     return Err(HttpError::new_boxed(HttpErrorKind::Request, why.into()));
+                }
+                // A store may have conditions only for uploads in one request, or none.
+                (400 | 501, _) if is_conditional && is_completion => {
+                    request.headers_mut().remove(IF_NONE_MATCH);
                 }
                 (501, _) => return Err(permanent(format!("{}: {body}", parts.status))),
                 _ => return Ok(HttpResponse::from_parts(parts, body.into())),

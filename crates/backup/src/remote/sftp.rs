@@ -1,8 +1,10 @@
 //! A backup store on an SFTP server, such as OpenSSH's.
 //!
 //! Every file is written under a temporary name, synced if the server supports that, and renamed.
-//! After a connection fails, the next call reconnects.
+//! After a connection fails, the next call reconnects. Downloads and listings are retried for a
+//! while, because a restore would otherwise lose all its work.
 
+use super::outage::Outage;
 use super::sftp_session::{SftpSession, is_missing};
 use super::sftp_temporary::{FILE_SUFFIX, Leftovers, NOTE_SUFFIX, is_temporary};
 use super::ssh::{HostKey, Login, connect};
@@ -20,6 +22,7 @@ use russh_sftp::protocol::FileAttributes;
 use std::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -39,6 +42,8 @@ pub(crate) struct Sftp {
     pub(crate) names: KeyLayout,
     /// The session for the configured directory, which all backups below it share.
     session: Arc<Mutex<Option<Session>>>,
+    /// Until a login has succeeded, a failure suggests a wrong setting, and is reported at once.
+    has_connected: Arc<AtomicBool>,
     leftovers: Arc<Leftovers>,
 }
 
@@ -79,11 +84,20 @@ impl Session {
         })
     }
 
-    /// Waits until the connection is closed. If that happens during an upload, the SFTP library
-    /// continues to accept requests, and lets each of them time out.
-    async fn closed(&self) {
-        while !self.connection.is_closed() {
-            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+    /// Runs `requests` until the connection is closed. The SFTP library may continue to accept
+    /// requests after that, and lets each of them time out.
+    async fn while_connected<T>(
+        &self,
+        requests: impl Future<Output = Result<T, SftpError>>,
+    ) -> Result<T, SftpError> {
+        let closed = async {
+            while !self.connection.is_closed() {
+                tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            result = requests => result,
+            () = closed => Err(SftpError::IO("the connection was lost".to_owned())),
         }
     }
 
@@ -156,6 +170,24 @@ impl Session {
         }
         Ok(())
     }
+
+    /// Removes a directory of a deleted backup, unless it has more than temporary files. Those may
+    /// be recent, but an upload to such a backup is useless.
+    async fn remove_directory(&self, path: &str, level: Option<Level>) -> Result<(), SftpError> {
+        let mut is_empty = true;
+        for entry in self.sftp.list(path).await? {
+            if is_temporary(level, &entry.filename) {
+                let file = format!("{path}/{}", entry.filename);
+                self.sftp.remove_if_present(&file).await?;
+            } else if ![".", ".."].contains(&&*entry.filename) {
+                is_empty = false;
+            }
+        }
+        if is_empty {
+            self.sftp.raw.rmdir(path).await?;
+        }
+        Ok(())
+    }
 }
 
 impl Sftp {
@@ -166,6 +198,7 @@ impl Sftp {
             subdirectory: String::new(),
             names: KeyLayout::Decimal,
             session: Arc::default(),
+            has_connected: Arc::default(),
             leftovers: Arc::default(),
         }
     }
@@ -196,6 +229,7 @@ impl Sftp {
         let opened = timeout(CONNECT_TIMEOUT, Session::open(&self.login, &self.directory)).await;
         let session = opened.unwrap_or_else(|_| Err("connection timed out".into()));
         let session = session.map_err(|source| self.store_error(&self.directory, source))?;
+        self.has_connected.store(true, Ordering::Relaxed);
         Ok(cached.insert(session).clone())
     }
 
@@ -214,18 +248,6 @@ impl Sftp {
             *self.session.lock().await = None;
         }
         result.map_err(|error| self.store_error(path, error.into()))
-    }
-
-    /// Like [`check`](Self::check), but returns `None` if `path` doesn't exist.
-    async fn check_found<T>(
-        &self,
-        path: &str,
-        result: Result<T, SftpError>,
-    ) -> Result<Option<T>, BackupError> {
-        match result {
-            Err(error) if is_missing(&error) => Ok(None),
-            result => self.check(path, result).await.map(Some),
-        }
     }
 
     /// Runs one attempt to write `path`. `write` gets a temporary path, and returns whether it has
@@ -250,11 +272,35 @@ impl Sftp {
             }
             written
         };
-        let written = tokio::select! {
-            written = attempt => written,
-            () = session.closed() => Err(SftpError::IO("the connection was lost".to_owned())),
-        };
-        self.check(path, written).await
+        self.check(path, session.while_connected(attempt).await)
+            .await
+    }
+
+    /// Runs `request` for the path that `locate` returns, and repeats it after a lost connection.
+    async fn download<T, F: Future<Output = Result<T, SftpError>>>(
+        &self,
+        locate: impl Fn(&Session) -> String,
+        request: impl Fn(Arc<SftpSession>, String) -> F,
+    ) -> Result<T, BackupError> {
+        let mut outage = Outage::new();
+        loop {
+            let error = match self.session().await {
+                Ok(session) => {
+                    let path = locate(&session);
+                    let response = request(session.sftp.clone(), path.clone());
+                    let response = session.while_connected(response).await;
+                    let is_final = matches!(response, Err(SftpError::Status(_)));
+                    match self.check(&path, response).await {
+                        Err(error) if !is_final => error,
+                        result => return result,
+                    }
+                }
+                Err(error) => error,
+            };
+            if !self.has_connected.load(Ordering::Relaxed) || !outage.wait().await {
+                return Err(error);
+            }
+        }
     }
 
     /// Returns whether the directory `path` is readable and has an entry whose name satisfies
@@ -282,12 +328,14 @@ impl Store for Sftp {
     }
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
-        let session = self.session().await?;
-        let path = session.level(level);
-        let entries = self
-            .check_found(&path, session.sftp.list(&path).await)
-            .await?;
-        let files = entries.into_iter().flatten().filter_map(|entry| {
+        let list = |sftp: Arc<SftpSession>, path: String| async move {
+            match sftp.list(&path).await {
+                Err(error) if is_missing(&error) => Ok(Vec::new()),
+                entries => entries,
+            }
+        };
+        let entries = self.download(|session| session.level(level), list).await?;
+        let files = entries.into_iter().filter_map(|entry| {
             Some(StoredFile {
                 id: FileId::parse(level, &entry.filename)?,
                 bytes: entry.attrs.size.unwrap_or_default(),
@@ -300,10 +348,11 @@ impl Store for Sftp {
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        let session = self.session().await?;
-        let path = session.path(file);
-        self.check(&path, session.sftp.read(&path, range).await)
-            .await
+        let range = &range;
+        let read = |sftp: Arc<SftpSession>, path: String| async move {
+            sftp.read(&path, range.clone()).await
+        };
+        self.download(|session| session.path(file), read).await
     }
 
     async fn put(
@@ -318,9 +367,7 @@ impl Store for Sftp {
         {
             tracing::warn!(%error, "failed to delete abandoned temporary files");
         }
-        let (level, path) = (session.level(file.level), session.path(file));
-        self.check(&level, session.sftp.create_directory(&level).await)
-            .await?;
+        let path = session.path(file);
         let (session, path) = (&session, &path);
         let store = |temp_path: String| async move {
             session.store(&temp_path, path, unix_ms, &mut content).await
@@ -351,8 +398,6 @@ impl Store for Sftp {
             self.check(path, self.leftovers.remove(sftp).await).await?;
             return self.check(path, sftp_notes::remove(sftp, path).await).await;
         };
-        self.check(path, sftp.create_directory(&session.directory).await)
-            .await?;
         let replace = |temp_path: String| async move {
             sftp.write_small(&temp_path, &text).await?;
             sftp_notes::replace(sftp, &temp_path, path).await?;
@@ -360,6 +405,22 @@ impl Store for Sftp {
         };
         let replaced = self.upload(&session, path, NOTE_SUFFIX, replace).await;
         replaced.map(drop)
+    }
+
+    async fn remove_directories(&self) -> Result<(), BackupError> {
+        let session = self.session().await?;
+        let below = (self.names.directories()).map(|(name, level)| (session.below(&name), level));
+        for (path, level) in Vec::from_iter(below.chain([(session.directory.clone(), None)])) {
+            match session.remove_directory(&path, level).await {
+                Err(error) if is_missing(&error) => {}
+                // Some servers never allow this, which must not keep the database in the manifest.
+                Err(error @ SftpError::Status(_)) => {
+                    tracing::warn!(%error, path, "failed to remove a directory of a backup");
+                }
+                removed => self.check(&path, removed).await?,
+            }
+        }
+        Ok(())
     }
 
     async fn has_directory(&self) -> Result<bool, BackupError> {

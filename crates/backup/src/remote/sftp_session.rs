@@ -3,8 +3,8 @@
 //! The SFTP library's own file type isn't used, because it reads ahead without knowing where the
 //! caller will stop, and because its session can't share a channel with range reads.
 
-use crate::store::Content;
 use crate::store::temp_file::FILE_MODE;
+use crate::store::{CREATE_ATTEMPTS_MAX, Content};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -129,7 +129,7 @@ impl SftpSession {
     }
 
     /// Creates a directory and its missing parents.
-    pub(super) async fn create_directory(&self, directory: &str) -> Result<(), SftpError> {
+    async fn create_directory(&self, directory: &str) -> Result<(), SftpError> {
         let ends = directory.match_indices('/').map(|(end, _)| end);
         let paths: Vec<&str> = ends
             .filter(|end| *end > 0)
@@ -151,8 +151,27 @@ impl SftpSession {
         Ok(())
     }
 
-    /// Creates or truncates a file. A new file is readable only by its owner from the start.
+    /// Creates or truncates a file, and creates its directory if necessary. Until the file exists,
+    /// another client may remove the empty directory.
     async fn create(&self, path: &str) -> Result<SftpHandle, SftpError> {
+        let parent = path.rsplit_once('/').map(|(parent, _)| parent);
+        let mut retries = 1..CREATE_ATTEMPTS_MAX;
+        loop {
+            let created = async {
+                if let Some(parent) = parent.filter(|parent| !parent.is_empty()) {
+                    self.create_directory(parent).await?;
+                }
+                self.open_new(path).await
+            };
+            match created.await {
+                Err(error) if is_missing(&error) && retries.next().is_some() => {}
+                created => return created,
+            }
+        }
+    }
+
+    /// Opens a file for writing. A new file is readable only by its owner from the start.
+    async fn open_new(&self, path: &str) -> Result<SftpHandle, SftpError> {
         let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
         let attributes = FileAttributes {
             permissions: Some(FILE_MODE),

@@ -2,16 +2,23 @@
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
 use super::temp_file::{create_locked, create_temp_file, remove_abandoned, sync_directory};
-use super::{Content, ContentWriter, FileId, KeyLayout, Level, NamedFiles, Store, StoredFile};
+use super::{
+    CREATE_ATTEMPTS_MAX, Chunks, Content, FileId, KeyLayout, Level, NamedFiles, Store, StoredFile,
+};
 use crate::error::BackupError;
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::{TryStreamExt, stream};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tempfile::NamedTempFile;
+
+/// Size of the chunks in which a whole file is read.
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A store that keeps its files in a subdirectory for each level.
 #[derive(Clone, Debug)]
@@ -133,12 +140,11 @@ impl Store for DirectoryStore {
     ) -> Result<bool, BackupError> {
         self.blocking(move |this| {
             let (directory, path) = (this.level(file.level), this.path(file));
-            create_private_directory(&directory).map_err(store_error(&directory))?;
             this.cleanup.call_once(|| {
                 remove_abandoned(&this.directory);
                 Level::all().for_each(|level| remove_abandoned(&this.level(level)));
             });
-            let mut new = create_locked(&directory, &file.name()).map_err(store_error(&path))?;
+            let mut new = create_in(&directory, &file.name()).map_err(store_error(&directory))?;
             let mut write = || {
                 while let Some(chunk) = content.blocking_next()? {
                     new.write_all(&chunk)?;
@@ -179,14 +185,30 @@ impl Store for DirectoryStore {
                 return remove(&path);
             };
             let write = || {
-                create_private_directory(&this.directory)?;
-                let mut new = create_locked(&this.directory, "note")?;
+                let mut new = create_in(&this.directory, "note")?;
                 new.write_all(&text)?;
                 new.as_file().sync_all()?;
                 new.persist(&path).map_err(|error| error.error)?;
                 sync_directory(&this.directory)
             };
             write().map_err(store_error(&path))
+        })
+        .await
+    }
+
+    async fn remove_directories(&self) -> Result<(), BackupError> {
+        self.blocking(|this| {
+            let below = (this.names.directories()).map(|(path, _)| this.directory.join(path));
+            for path in below.chain([this.directory.clone()]) {
+                remove_abandoned(&path);
+                match fs::remove_dir(&path) {
+                    Err(error) if !is_missing_or_in_use(&error) => {
+                        return Err(store_error(&path)(error));
+                    }
+                    _ => {}
+                }
+            }
+            Ok(())
         })
         .await
     }
@@ -249,24 +271,18 @@ impl NamedFiles for DirectoryStore {
         .await
     }
 
-    async fn read_named(&self, name: &str) -> Result<Content, BackupError> {
+    async fn read_named(&self, name: &str) -> Result<Chunks, BackupError> {
         let path = self.directory.join(name);
         let file = File::open(&path).map_err(store_error(&path))?;
-        let (to, content) = Content::pipe();
-        tokio::task::spawn_blocking(move || copy(file, to));
-        Ok(content)
-    }
-}
-
-/// Streams a file into a pipe. After a failure the pipe is left unfinished, which the receiver
-/// reports as an error.
-fn copy(mut from: File, mut to: ContentWriter) {
-    let copied = io::copy(&mut from, &mut to).and_then(|_| to.finish());
-    // The receiver may need only the start of the file.
-    if let Err(error) = copied
-        && error.kind() != ErrorKind::BrokenPipe
-    {
-        tracing::warn!(%error, "failed to read the backup file");
+        let chunks = stream::try_unfold(file, |file| async move {
+            tokio::task::spawn_blocking(move || {
+                let mut chunk = Vec::new();
+                let length = (&file).take(CHUNK_BYTES).read_to_end(&mut chunk)?;
+                io::Result::Ok((length > 0).then(|| (chunk.into(), file)))
+            })
+            .await?
+        });
+        Ok(Box::pin(chunks.map_err(store_error(&path))))
     }
 }
 
@@ -286,6 +302,30 @@ fn create_private_directory(path: &Path) -> io::Result<()> {
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.recursive(true).create(path)
+}
+
+/// Creates a temporary file, and its directory if necessary. Until the file exists, the directory
+/// may be empty, and [`Store::remove_directories`] can remove it.
+fn create_in(directory: &Path, name: &str) -> io::Result<NamedTempFile> {
+    let mut retries = 1..CREATE_ATTEMPTS_MAX;
+    loop {
+        match create_private_directory(directory).and_then(|()| create_locked(directory, name)) {
+            // The second kind means that the directory existed at first, but not when checked.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists)
+                    && retries.next().is_some() => {}
+            created => return created,
+        }
+    }
+}
+
+/// Returns whether a directory wasn't removed because it is gone, has entries, or is a link.
+fn is_missing_or_in_use(error: &io::Error) -> bool {
+    use ErrorKind::{AlreadyExists, DirectoryNotEmpty, NotADirectory, NotFound};
+    matches!(
+        error.kind(),
+        NotFound | DirectoryNotEmpty | AlreadyExists | NotADirectory
+    )
 }
 
 fn remove(path: &Path) -> Result<(), BackupError> {
@@ -311,4 +351,64 @@ fn system_time(unix_ms: i64) -> SystemTime {
         UNIX_EPOCH.checked_add(length)
     };
     time.unwrap_or(UNIX_EPOCH)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::databases::delete_all;
+    use crate::fake_cloud::{put, snapshot};
+    use crate::store::ExistingOnly;
+    use crate::{BackupKey, Destination, generate_age_key};
+
+    fn names(directory: PathBuf) -> Vec<std::ffi::OsString> {
+        let entries = fs::read_dir(directory).unwrap();
+        entries.map(|entry| entry.unwrap().file_name()).collect()
+    }
+
+    #[tokio::test]
+    async fn a_deleted_backup_leaves_only_the_files_of_others() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |path: &str| directory.path().join(path);
+        let destination = Destination::parse(path("").to_str().unwrap(), &|_| None).unwrap();
+        // Each wrapper must forward the removal.
+        let key = BackupKey::parse(&generate_age_key(), "").unwrap();
+        let root = ExistingOnly::wrap(key.wrap(destination.open().unwrap()));
+        for name in ["a", "b"] {
+            let store = root.below(&format!("dbs/{name}")).unwrap();
+            assert!(put(&*store, 1, "first").await);
+            for note in ["sqlrep-clock", "sqlrep-lost"] {
+                store.set_note(note, Some("[]".into())).await.unwrap();
+            }
+        }
+        for file in ["a/ltx/9/x.sqlrep.tmp", "a/note.x.sqlrep.tmp", "b/other"] {
+            fs::write(path("dbs").join(file), "").unwrap();
+        }
+        for path in ["dbs/a", "dbs/a", "dbs/b"] {
+            delete_all(&*root.below(path).unwrap()).await.unwrap();
+        }
+        assert_eq!(names(path("dbs")), ["b"]);
+        assert_eq!(names(path("dbs/b")), ["other"]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn uploads_succeed_while_empty_directories_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = DirectoryStore::new(directory.path().join("a"));
+        let uploads = async {
+            for txid in 1..=100 {
+                assert!(put(&store, txid, "first").await);
+                store.delete(snapshot(txid)).await.unwrap();
+            }
+        };
+        let removals = async {
+            loop {
+                store.remove_directories().await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = uploads => {}
+            () = removals => {}
+        }
+    }
 }

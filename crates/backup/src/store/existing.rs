@@ -70,6 +70,10 @@ impl Store for ExistingOnly {
         self.inner.keyring()
     }
 
+    async fn remove_directories(&self) -> Result<(), BackupError> {
+        self.inner.remove_directories().await
+    }
+
     async fn has_directory(&self) -> Result<bool, BackupError> {
         self.inner.has_directory().await
     }

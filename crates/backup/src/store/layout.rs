@@ -28,6 +28,13 @@ impl KeyLayout {
         }
     }
 
+    /// Returns all directories below the top of a backup, each before its parent, and with its
+    /// level if it has one.
+    pub(crate) fn directories(self) -> impl Iterator<Item = (String, Option<Level>)> {
+        let levels = Level::all().map(move |level| (self.directory(level), Some(level)));
+        levels.chain((self == Self::Decimal).then(|| ("ltx".to_owned(), None)))
+    }
+
     const fn other(self) -> Self {
         match self {
             Self::Hexadecimal => Self::Decimal,
@@ -135,6 +142,10 @@ impl Store for EitherLayout {
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
         self.usual.set_note(name, text).await
+    }
+
+    async fn remove_directories(&self) -> Result<(), BackupError> {
+        self.current().remove_directories().await
     }
 
     async fn has_directory(&self) -> Result<bool, BackupError> {

@@ -36,6 +36,10 @@ use std::sync::Arc;
 /// The place of the manifest of the named databases, below the root of a destination.
 pub(crate) const MANIFEST_PATH: &str = "dbs/catalog";
 
+/// Maximum number of attempts to create a file whose directory is removed concurrently.
+#[cfg(feature = "places")]
+pub(crate) const CREATE_ATTEMPTS_MAX: usize = 20;
+
 /// The files of several backups, by their names.
 pub(crate) type Listings = BTreeMap<String, Vec<StoredFile>>;
 
@@ -123,6 +127,14 @@ pub trait Store: fmt::Debug + Send + Sync {
         Ok(true)
     }
 
+    /// Removes the directories of a backup whose files have been deleted, if this kind of store has
+    /// any. A directory with other files stays. A concurrent upload creates its directory again. A
+    /// wrapper must forward this method.
+    #[doc(hidden)]
+    async fn remove_directories(&self) -> Result<(), BackupError> {
+        Ok(())
+    }
+
     /// Returns the store at a relative `path` of this destination, without sending a request, or
     /// `None` if this kind of store holds only one backup. A wrapper must forward this method.
     #[doc(hidden)]
@@ -167,6 +179,10 @@ pub trait Store: fmt::Debug + Send + Sync {
     }
 }
 
+/// The bytes of a file that is being downloaded.
+#[cfg(feature = "places")]
+pub(crate) type Chunks = futures_util::stream::BoxStream<'static, Result<Bytes, BackupError>>;
+
 #[cfg(feature = "places")]
 /// Storage for files with user-chosen names.
 #[async_trait]
@@ -178,7 +194,7 @@ pub(crate) trait NamedFiles: Send + Sync {
     async fn size(&self, name: &str) -> Result<Option<u64>, BackupError>;
 
     /// Starts downloading a file.
-    async fn read_named(&self, name: &str) -> Result<Content, BackupError>;
+    async fn read_named(&self, name: &str) -> Result<Chunks, BackupError>;
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 const KEYS: [(&str, &str); 3] = [
     ("AWS_ACCESS_KEY_ID", "id"),
@@ -55,6 +55,9 @@ fn bucket(
                 return response(412, "");
             }
             ("PUT", None) => drop(objects.insert(key, request.body.clone())),
+            ("POST", _) if is_conditional && objects.contains_key(&key) => {
+                return response(412, "");
+            }
             ("POST", _) if request.field("uploadId").is_some() => {
                 let parts: Vec<Bytes> = std::mem::take(parts).into_values().collect();
                 objects.insert(key, parts.concat().into());
@@ -129,6 +132,54 @@ async fn no_file_is_replaced_whatever_the_store_does_with_conditions() {
         cloud.take();
         assert!(put(&*store, 2, "next").await);
         assert_eq!(methods(&cloud), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_multipart_upload_replaces_no_file_that_appears_meanwhile() {
+    // The other file appears after the last check, or in a store that only has that check.
+    let unseen = |request: &Received| (request.head.method == "HEAD").then(|| response(404, ""));
+    for cloud in [bucket(true, unseen), bucket(false, |_| None)] {
+        let store = open(&cloud, UNHASHED);
+        let (writer, content) = Content::pipe();
+        let other = async {
+            writer.send_chunk(vec![1; PART + 1].into()).await.unwrap();
+            let is_part = |sent: &Received| sent.field("partNumber").is_some();
+            while !cloud.take().iter().any(is_part) {
+                tokio::task::yield_now().await;
+            }
+            assert!(put(&*store, 1, "other").await);
+            writer.end().await;
+        };
+        let both = async { tokio::join!(store.put(snapshot(1), 0, content), other) };
+        let (is_new, ()) = timeout(Duration::from_secs(60), both).await.unwrap();
+        assert!(!is_new.unwrap());
+        assert_eq!(aborted(&cloud), ["new"]);
+        assert_eq!(stored(&*store, 1).await.unwrap(), "other");
+    }
+}
+
+#[tokio::test]
+async fn a_store_may_reject_the_condition_of_a_multipart_upload() {
+    for status in [400, 501] {
+        let cloud = bucket(true, move |request| {
+            let is_conditional = request.header("if-none-match") == "*";
+            (is_conditional && request.head.method == "POST").then(|| response(status, ""))
+        });
+        let store = open(&cloud, UNHASHED);
+        assert!(put(&*store, 1, vec![1; PART + 1]).await);
+        assert_eq!(stored(&*store, 1).await.unwrap().len(), PART + 1);
+    }
+}
+
+#[tokio::test]
+async fn a_multipart_upload_replaces_a_single_file_backup() {
+    let cloud = bucket(true, |_| None);
+    let destination = cloud.destination(&format!("{URL}{UNHASHED}"), &KEYS);
+    let backup = FullBackup::new(destination, "db").unwrap();
+    for bytes in [PART + 1, PART + 2] {
+        backup.put("", content(vec![1; bytes]).await).await.unwrap();
+        assert_eq!(backup.size().await.unwrap(), Some(bytes as u64));
     }
 }
 
@@ -340,7 +391,7 @@ async fn failed_and_cancelled_uploads_are_aborted() {
         writer.send_chunk(vec![1; PART + 1].into()).await.unwrap();
         let _open = is_cancelled.then_some(writer);
         let wait = Duration::from_secs(1);
-        let result = tokio::time::timeout(wait, store.put(snapshot(1), 0, content)).await;
+        let result = timeout(wait, store.put(snapshot(1), 0, content)).await;
         assert_eq!(
             result.map(|stored| stored.is_err()).ok(),
             (!is_cancelled).then_some(true)

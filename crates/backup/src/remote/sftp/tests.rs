@@ -2,6 +2,7 @@
 //! AES-CTR and NIST curves, takes the password only at a prompt, can't set times, and by default
 //! replaces files when it renames.
 
+use crate::databases::delete_all;
 use crate::fake_cloud::{content, lookup, put, snapshot};
 use crate::remote::sftp_session::POSIX_RENAME;
 use crate::store::Content;
@@ -21,6 +22,8 @@ use russh_sftp::protocol::{
 use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::net::Shutdown;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -41,13 +44,36 @@ enum Rename {
 #[derive(Clone)]
 struct Files {
     root: PathBuf,
+    socket: Option<Arc<std::net::TcpStream>>,
     unread: Vec<File>,
     rename: Rename,
     /// The number of changes before an outage, in which no change takes effect.
     changes_left: Arc<AtomicUsize>,
+    faults: Arc<Faults>,
+}
+
+#[derive(Default)]
+struct Faults {
+    /// The number of further reads, of a file or a directory, that lose their connection.
+    lost_reads: AtomicUsize,
+    /// The number of further new files whose directory is removed just before.
+    removed_directories: AtomicUsize,
+}
+
+/// Decrements a counter, and returns false if it is zero.
+fn take_one(counter: &AtomicUsize) -> bool {
+    (counter.try_update(SeqCst, SeqCst, |left| left.checked_sub(1))).is_ok()
 }
 
 impl Files {
+    async fn count_read(&self) {
+        if take_one(&self.faults.lost_reads) {
+            let socket = self.socket.as_ref().unwrap();
+            socket.shutdown(Shutdown::Both).unwrap();
+            std::future::pending::<()>().await;
+        }
+    }
+
     fn count_change(&self) -> Result<(), StatusCode> {
         let left = self.changes_left.load(SeqCst).checked_sub(1);
         self.changes_left
@@ -127,6 +153,9 @@ impl russh_sftp::server::Handler for Files {
     ) -> Result<Handle, StatusCode> {
         if flags.contains(OpenFlags::CREATE) {
             self.count_change()?;
+            if take_one(&self.faults.removed_directories) {
+                fs::remove_dir(self.resolve(&handle).parent().unwrap()).unwrap();
+            }
             fs::write(self.resolve(&handle), "").map_err(to_code)?;
         }
         let handle = handle.into();
@@ -144,6 +173,7 @@ impl russh_sftp::server::Handler for Files {
         offset: u64,
         length: u32,
     ) -> Result<Data, StatusCode> {
+        self.count_read().await;
         let (file, mut data) = (self.seek(&handle, offset)?, Vec::new());
         match file
             .take(length.min(30_000).into())
@@ -167,6 +197,7 @@ impl russh_sftp::server::Handler for Files {
     }
 
     async fn opendir(&mut self, id: u32, handle: String) -> Result<Handle, StatusCode> {
+        self.count_read().await;
         for entry in fs::read_dir(self.resolve(&handle)).map_err(to_code)? {
             let entry = entry.unwrap();
             let attributes = (&entry.metadata().unwrap()).into();
@@ -194,6 +225,10 @@ impl russh_sftp::server::Handler for Files {
         _: FileAttributes,
     ) -> Result<Status, StatusCode> {
         done(id, fs::create_dir(self.resolve(&path)))
+    }
+
+    async fn rmdir(&mut self, id: u32, path: String) -> Result<Status, StatusCode> {
+        done(id, fs::remove_dir(self.resolve(&path)))
     }
 
     async fn stat(&mut self, id: u32, path: String) -> Result<Attrs, StatusCode> {
@@ -261,6 +296,7 @@ struct Server {
     /// The public ECDSA key. The server prefers its Ed25519 key.
     host_key: String,
     changes_left: Arc<AtomicUsize>,
+    faults: Arc<Faults>,
 }
 
 impl Server {
@@ -290,8 +326,11 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let changes_left = Arc::new(AtomicUsize::new(usize::MAX));
+        let faults = Arc::new(Faults::default());
         let files = Files {
             root: root.path().to_owned(),
+            socket: None,
+            faults: faults.clone(),
             unread: Vec::new(),
             rename,
             changes_left: changes_left.clone(),
@@ -299,7 +338,11 @@ impl Server {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 stream.set_nodelay(true).unwrap();
-                let connection = Connection(Some(files.clone()));
+                let socket = stream.as_fd().try_clone_to_owned().unwrap();
+                let connection = Connection(Some(Files {
+                    socket: Some(Arc::new(socket.into())),
+                    ..files.clone()
+                }));
                 tokio::spawn(
                     server::run_stream(config.clone(), stream, connection)
                         .await
@@ -312,6 +355,7 @@ impl Server {
             port,
             host_key,
             changes_left,
+            faults,
         }
     }
 
@@ -525,4 +569,53 @@ async fn an_upload_fails_as_soon_as_its_connection_is_lost() {
         let stored = tokio::time::timeout(Duration::from_secs(30), upload).await;
         assert!(stored.unwrap().is_err());
     }
+}
+
+#[tokio::test]
+async fn downloads_and_listings_outlast_lost_connections() {
+    let server = Server::start().await;
+    let store = server.open("/app", &[]);
+    assert!(put(&*store, 1, "first").await);
+    let both = async {
+        server.faults.lost_reads.store(2, SeqCst);
+        assert_eq!(store.read(snapshot(1), 1..5).await.unwrap(), "irst");
+        server.faults.lost_reads.store(2, SeqCst);
+        assert_eq!(store.list(Level::SNAPSHOTS).await.unwrap().len(), 1);
+        // A response of the server is final.
+        assert!(store.read(snapshot(2), 0..1).await.is_err());
+    };
+    let limit = Duration::from_secs(25);
+    tokio::time::timeout(limit, both).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_deleted_backup_leaves_only_the_files_of_others() {
+    let server = Server::start().await;
+    let root = server.open("/app", &[]);
+    for name in ["a", "b"] {
+        let store = root.below(&format!("dbs/{name}")).unwrap();
+        assert!(put(&*store, 1, "first").await);
+        let lost = store.set_note("sqlrep-lost", Some("[1,2]".into()));
+        lost.await.unwrap();
+    }
+    let abandoned = format!("app/dbs/a/ltx/9/{}.7.tmp", snapshot(2).name());
+    for path in [&abandoned, "app/dbs/a/x.7.sqlrep.tmp", "app/dbs/b/other"] {
+        fs::write(server.path(path), "").unwrap();
+    }
+    for path in ["dbs/a", "dbs/a", "dbs/b"] {
+        delete_all(&*root.below(path).unwrap()).await.unwrap();
+    }
+    assert_eq!(server.files_in("app/dbs"), [server.path("app/dbs/b")]);
+    let other = server.path("app/dbs/b/other");
+    assert_eq!(server.files_in("app/dbs/b"), [other]);
+}
+
+#[tokio::test]
+async fn an_upload_creates_its_directory_again_if_that_is_removed_meanwhile() {
+    let server = Server::start().await;
+    let store = server.open("/app", &[]);
+    server.faults.removed_directories.store(1, SeqCst);
+    store.set_note("a", Some("text".into())).await.unwrap();
+    server.faults.removed_directories.store(1, SeqCst);
+    assert!(put(&*store, 1, "first").await);
 }
