@@ -27,4 +27,5 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=10m CMD ["/sqlrep", "stat
 # The default command exits unless the container has users in SQLREP_AUTH, or
 # SQLREP_ALLOW_UNAUTHENTICATED=true. Don't set that here: it would open every node of this image.
 ENTRYPOINT ["/sqlrep"]
-CMD ["node", "--mode=page", "--data-dir=/data", "--http-addr=0.0.0.0:4001", "--http-adv-addr=localhost:4001"]
+# [::0.0.0.0] stands for all interfaces, with IPv6, IPv4 or both.
+CMD ["node", "--mode=page", "--data-dir=/data", "--http-addr=[::0.0.0.0]:4001", "--http-adv-addr=localhost:4001"]

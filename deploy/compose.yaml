@@ -14,8 +14,9 @@ x-flags: &flags
   SQLREP_ALLOW_UNAUTHENTICATED: "true"
   SQLREP_MODE: page
   SQLREP_DATA_DIR: /data
-  SQLREP_HTTP_ADDR: 0.0.0.0:4001
-  SQLREP_RAFT_ADDR: 0.0.0.0:4002
+  # [::0.0.0.0] stands for all interfaces, with IPv6, IPv4 or both.
+  SQLREP_HTTP_ADDR: "[::0.0.0.0]:4001"
+  SQLREP_RAFT_ADDR: "[::0.0.0.0]:4002"
   SQLREP_JOIN: node-1:4002,node-2:4002,node-3:4002
   SQLREP_BOOTSTRAP_EXPECT: 3
 

@@ -89,9 +89,10 @@ spec:
             - --mode=page
             - --node-id=$(POD_NAME)
             - --data-dir=/data/node
-            - --http-addr=0.0.0.0:4001
+            # [::0.0.0.0] stands for all interfaces, with IPv6, IPv4 or both.
+            - --http-addr=[::0.0.0.0]:4001
             - --http-adv-addr=$(POD_NAME).sqlrep-nodes:4001
-            - --raft-addr=0.0.0.0:4002
+            - --raft-addr=[::0.0.0.0]:4002
             - --raft-adv-addr=$(POD_NAME).sqlrep-nodes:4002
             - --join=sqlrep-nodes:4002
             - --bootstrap-expect=3

@@ -27,6 +27,7 @@ use futures_util::future::{OptionFuture, join_all};
 use sqlrep_http_api::Api;
 use sqlrep_node::{Mode, Node, NodeError};
 use sqlrep_service::Listener;
+use sqlrep_transport_tcp::binding;
 use sqlrep_webhook::Delivery;
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -365,8 +366,10 @@ async fn bind(
     protocol: &'static str,
     address: &str,
 ) -> Result<(TcpListener, SocketAddr), ServerError> {
-    let task = clients.spawn(TcpListener::bind(address.to_owned())).await;
-    task.expect("binding doesn't panic, and the client runtime is still running")
+    let owned = address.to_owned();
+    let task = clients.spawn(async move { binding::listen(&owned).await });
+    task.await
+        .expect("binding doesn't panic, and the client runtime is still running")
         .and_then(|socket| socket.local_addr().map(|bound| (socket, bound)))
         .map_err(|source| ServerError::Listen {
             protocol,

@@ -51,6 +51,8 @@
 //! its identity. Use [`LinkTls`] to admit only peers with a trusted certificate.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod binding;
 mod callers;
 mod capabilities;
 mod encrypted;

@@ -3,7 +3,7 @@
 //! The rest of the crate uses boxed read and write halves, so TLS is just another implementation
 //! (`encrypted`).
 
-use crate::{Options, resolve};
+use crate::{Options, binding, resolve};
 use async_trait::async_trait;
 use socket2::{SockRef, TcpKeepalive};
 use sqlrep_core::Lane;
@@ -138,7 +138,7 @@ impl SystemSockets {
 #[async_trait]
 impl Sockets for SystemSockets {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
-        Ok(self.over(TcpListener::bind(address).await?))
+        Ok(self.over(binding::listen(address).await?))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Halves> {

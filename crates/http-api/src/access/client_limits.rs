@@ -54,7 +54,7 @@ pub(crate) struct ConnectionPermit {
 
 fn limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => {
+        IpAddr::V6(address) if !address.is_loopback() => {
             let network = address.to_bits() & !u128::from(u64::MAX);
             Ipv6Addr::from_bits(network).into()
         }
@@ -160,6 +160,15 @@ mod tests {
         assert!(limiter.admit(OTHER).is_some());
         drop(first);
         assert!(limiter.admit(ONE).is_some());
+    }
+
+    #[test]
+    fn a_local_proxy_may_use_all_connections_in_either_family() {
+        for local in ["127.0.0.1", "::ffff:127.0.0.1", "::1"] {
+            let limiter = ClientLimiter::new(CallerLimits::default(), 8, 100);
+            let permits = std::iter::from_fn(|| limiter.admit(local.parse().unwrap()));
+            assert_eq!(Vec::from_iter(permits).len(), 8, "{local}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -92,9 +92,9 @@ args:
   - --mode={{ .Values.mode }}
   - --node-id=$(POD_NAME)
   - --data-dir=/data/node
-  - --http-addr=0.0.0.0:4001
+  - --http-addr=[::0.0.0.0]:4001
   - --http-adv-addr=$(POD_NAME).{{ $nodes }}:4001
-  - --raft-addr=0.0.0.0:4002
+  - --raft-addr=[::0.0.0.0]:4002
   - --raft-adv-addr=$(POD_NAME).{{ $nodes }}:4002
   - --join={{ $nodes }}:4002
   - --memory={{ int .Values.memoryMiB }}MiB

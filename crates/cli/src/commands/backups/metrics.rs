@@ -11,6 +11,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use sqlrep_backup::{BackupError, ReplicateStatus};
+use sqlrep_transport_tcp::binding::{self, ALL_INTERFACES};
 use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
@@ -88,14 +89,9 @@ const METRICS: [Metric; 8] = [
 
 /// Listens on `HOST:PORT`, or on all interfaces for `:PORT`.
 pub(super) async fn listen(address: &str) -> Result<TcpListener, BackupError> {
-    let bound = if address.starts_with(':') {
-        match TcpListener::bind(format!("[::]{address}")).await {
-            Ok(listener) => Ok(listener),
-            // The host may have no IPv6.
-            Err(_) => TcpListener::bind(format!("0.0.0.0{address}")).await,
-        }
-    } else {
-        TcpListener::bind(address).await
+    let bound = match address.starts_with(':') {
+        true => binding::listen(&format!("{ALL_INTERFACES}{address}")).await,
+        false => binding::listen(address).await,
     };
     bound.map_err(|source| BackupError::Local {
         path: format!("failed to listen on addr {address}"),

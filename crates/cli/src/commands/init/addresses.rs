@@ -2,7 +2,8 @@
 
 use crate::commands::node::HTTP_PORT;
 use crate::flags::address::Address;
-use std::net::UdpSocket;
+use sqlrep_transport_tcp::binding::ALL_INTERFACES;
+use std::net::{Ipv4Addr, UdpSocket};
 
 pub(super) fn with_port(text: &str, port: u16) -> Result<Address, String> {
     let has_port = text
@@ -32,12 +33,13 @@ pub(super) fn route_to(other: &Address) -> Result<Address, String> {
 }
 
 /// A name may resolve to an address that isn't the machine's own, as behind NAT, so a node listens
-/// on all of its addresses.
+/// on all of its addresses. Unlike an IP address, a name may belong to either family.
 pub(super) fn listening(address: &Address) -> String {
     match address.host() {
         _ if address.is_loopback() => address.to_string(),
         host if host.starts_with('[') => format!("[::]:{}", address.port()),
-        _ => format!("0.0.0.0:{}", address.port()),
+        host if host.parse::<Ipv4Addr>().is_ok() => format!("0.0.0.0:{}", address.port()),
+        _ => format!("{ALL_INTERFACES}:{}", address.port()),
     }
 }
 
@@ -48,7 +50,7 @@ mod tests {
     #[test]
     fn address_gets_the_default_port_and_a_matching_listener() {
         for (text, advertised, listener) in [
-            ("db1", "db1:4001", "0.0.0.0:4001"),
+            ("db1", "db1:4001", "[::0.0.0.0]:4001"),
             ("10.0.0.1:5001", "10.0.0.1:5001", "0.0.0.0:5001"),
             ("127.0.0.2", "127.0.0.2:4001", "127.0.0.2:4001"),
             ("fd00::1", "[fd00::1]:4001", "[::]:4001"),

@@ -5,6 +5,7 @@
 
 use super::line::{Line, Value};
 use crate::commands::node::check_origin;
+use sqlrep_transport_tcp::binding::ALL_INTERFACES;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -229,13 +230,8 @@ fn adapt_addresses(line: &mut Line) {
         let port = port.map(str::to_owned);
         if let Some(address) = line.text(advertised).or(port.as_deref()).map(with_host) {
             if let Some(port) = port {
-                let host = if address.starts_with('[') {
-                    "[::]"
-                } else {
-                    "0.0.0.0"
-                };
                 line.values
-                    .insert(bound, Value::Text(format!("{host}{port}")));
+                    .insert(bound, Value::Text(format!("{ALL_INTERFACES}{port}")));
             }
             line.values.insert(advertised, Value::Text(address));
         }

@@ -54,7 +54,7 @@ const VALID: &[(&str, &str, &str)] = &[
      "--readers=256 --write-queue-capacity=16 --write-queue-batch-size=8", ""),
     ("-write-queue-timeout 2h -raft-snap 18446744073709551615", "--write-queue-timeout=3600s", ""),
     ("-http-addr :1 -raft-addr :2 -raft-adv-addr [::1]:2 -join :3",
-     "--http-addr=0.0.0.0:1 --http-adv-addr=localhost:1 --raft-addr=[::]:2 \
+     "--http-addr=[::0.0.0.0]:1 --http-adv-addr=localhost:1 --raft-addr=[::0.0.0.0]:2 \
       --raft-adv-addr=[::1]:2 --join=localhost:3", ""),
     ("-http-allow-origin example.com", "", "no other origin is allowed"),
     ("-http-ca-cert ca -http-verify-client", "", "-http-ca-cert has no effect without -http-cert"),

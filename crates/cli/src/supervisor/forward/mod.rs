@@ -16,10 +16,10 @@ use super::lease::{Active, View};
 use crate::flags::singleton::Forward;
 use route::Client;
 use rustix::process::{Resource, getrlimit};
-use socket2::{Domain, Socket, Type};
 use sqlrep_env::Lock;
+use sqlrep_transport_tcp::binding::listen_dual_stack;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -30,9 +30,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum number of connections, including those that wait for an instance.
 const CONNECTIONS_MAX: usize = 8192;
-
-/// Number of further connections that the kernel may queue.
-const BACKLOG: i32 = 1024;
 
 /// Time for which a new connection waits. It covers the loss of a machine and a program's start.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -62,26 +59,12 @@ struct Shared {
     warned_at: Lock<Option<Instant>>,
 }
 
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
-}
-
 fn listen(host: Option<&str>, port: u16) -> io::Result<TcpListener> {
     let Some(host) = host else {
-        // The kernel may lack IPv6.
-        return bind((Ipv6Addr::UNSPECIFIED, port).into())
-            .or_else(|_| bind((Ipv4Addr::UNSPECIFIED, port).into()));
+        return listen_dual_stack((Ipv6Addr::UNSPECIFIED, port).into());
     };
     let address = (host, port).to_socket_addrs()?.min();
-    bind(address.ok_or(ErrorKind::AddrNotAvailable)?)
+    listen_dual_stack(address.ok_or(ErrorKind::AddrNotAvailable)?)
 }
 
 impl Forwarder {

@@ -3,6 +3,7 @@
 mod delivery;
 
 use super::*;
+use std::net::{Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 
