@@ -42,6 +42,8 @@ app: {}
   # # A probe's port must be a number. A singleton's probes pass on a standby, and can't use grpc.
   # # After each takeover, its liveness probe waits for the total time of startupProbe, or for its
   # # own initialDelaySeconds, or else for 60 s.
+  # # A hook's command gets the library. A singleton's preStop runs only in the active pod, and its
+  # # postStart can only sleep.
 
 # Each node's volume. These values can't be changed after the installation, so expand each
 # PersistentVolumeClaim for more space.

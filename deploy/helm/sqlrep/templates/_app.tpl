@@ -56,7 +56,10 @@ values.yaml. These keys are derived:
   {{- $_ := merge $security (dict "runAsUser" (int $app.user) "runAsGroup" (int $app.user)) -}}
 {{- end -}}
 name: app
-{{ pick $app "image" "imagePullPolicy" "envFrom" "lifecycle" "resources" "workingDir" | toYaml }}
+{{ pick $app "image" "imagePullPolicy" "envFrom" "resources" "workingDir" | toYaml }}
+{{- if $app.lifecycle }}
+lifecycle: {{ include "sqlrep.app.lifecycle" $app }}
+{{- end }}
 command:
   - /opt/sqlrep/sqlrep
   - {{ ternary "mount" "run" $app.fuse }}

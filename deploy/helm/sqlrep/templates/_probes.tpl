@@ -24,14 +24,14 @@ livenessProbe: {{ include "sqlrep.singleton.probe" (list .livenessProbe $flags) 
 {{- $timeout := dig "timeoutSeconds" 1 $probe | int -}}
 {{- $command := concat (list "/opt/sqlrep/sqlrep" "health" (printf "--timeout=%ds" $timeout)) (last .) -}}
 {{- with $probe.httpGet -}}
-  {{- $server := printf "%s://%s:%d" (dig "scheme" "http" . | lower) (dig "host" "localhost" .) (int .port) -}}
+  {{- $server := printf "%s://%s" (dig "scheme" "http" . | lower) (include "sqlrep.probe.address" .) -}}
   {{- $command = append $command (printf "--http=%s/%s" $server (dig "path" "" . | trimPrefix "/")) -}}
   {{- range .httpHeaders -}}
     {{- $command = append $command (printf "--header=%s: %v" .name .value) -}}
   {{- end -}}
 {{- end -}}
 {{- with $probe.tcpSocket -}}
-  {{- $command = append $command (printf "--tcp=%s:%d" (dig "host" "localhost" .) (int .port)) -}}
+  {{- $command = append $command (print "--tcp=" (include "sqlrep.probe.address" .)) -}}
 {{- end -}}
 {{- with $probe.exec -}}
   {{- $command = concat $command (list "--") .command -}}
@@ -41,4 +41,10 @@ livenessProbe: {{ include "sqlrep.singleton.probe" (list .livenessProbe $flags) 
 {{- end -}}
 {{- $changes := dict "exec" (dict "command" $command) "timeoutSeconds" (add $timeout 2) -}}
 {{- include "sqlrep.override" (list (omit $probe "httpGet" "tcpSocket") $changes) -}}
+{{- end -}}
+
+{{/* The HOST:PORT of a probe's action. Kubernetes takes an IPv6 address without brackets. */}}
+{{- define "sqlrep.probe.address" -}}
+{{- $host := dig "host" "localhost" . -}}
+{{- printf (contains ":" $host | ternary "[%s]:%d" "%s:%d") $host (int .port) -}}
 {{- end -}}
