@@ -360,6 +360,7 @@ mod tests {
     use crate::fake_cloud::{put, snapshot};
     use crate::store::ExistingOnly;
     use crate::{BackupKey, Destination, generate_age_key};
+    use futures_util::future::join_all;
 
     fn names(directory: PathBuf) -> Vec<std::ffi::OsString> {
         let entries = fs::read_dir(directory).unwrap();
@@ -395,20 +396,13 @@ mod tests {
     async fn uploads_succeed_while_empty_directories_are_removed() {
         let directory = tempfile::tempdir().unwrap();
         let store = DirectoryStore::new(directory.path().join("a"));
-        let uploads = async {
-            for txid in 1..=100 {
-                assert!(put(&store, txid, "first").await);
-                store.delete(snapshot(txid)).await.unwrap();
-            }
-        };
-        let removals = async {
-            loop {
-                store.remove_directories().await.unwrap();
-            }
-        };
-        tokio::select! {
-            () = uploads => {}
-            () = removals => {}
+        for txid in 1..=200 {
+            // Each call removes up to three directories, and each of those can cost one attempt.
+            let removals =
+                join_all((0..CREATE_ATTEMPTS_MAX / 4).map(|_| store.remove_directories()));
+            let (is_new, removed) = tokio::join!(put(&store, txid, "first"), removals);
+            assert!(is_new && removed.iter().all(Result::is_ok), "{removed:?}");
+            store.delete(snapshot(txid)).await.unwrap();
         }
     }
 }
