@@ -42,7 +42,7 @@ pub use integrity::{Integrity, check_integrity};
 pub use lines::Lines;
 pub use missing::{MissingPart, PartKind, missing_parts};
 pub use raw::RawText;
-pub use run::{PROGRESS_BYTES, run, run_with_foreign_keys};
+pub use run::{PROGRESS_BYTES, run, run_script};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
 pub use sqlite3::{DEFENSIVE_OFF, clears_missing_sequence};
 #[doc(hidden)]

@@ -20,6 +20,7 @@ pub struct Lines<R: Read> {
     buffer: String,
     /// The offset in `buffer` at which the next line begins.
     begin: usize,
+    bytes_max: usize,
 }
 
 impl<R: Read> Lines<R> {
@@ -31,7 +32,15 @@ impl<R: Read> Lines<R> {
             more: More::Maybe,
             buffer: String::new(),
             begin: 0,
+            bytes_max: STATEMENT_BYTES_MAX,
         }
+    }
+
+    /// Lowers the limit at which a line is rejected instead of collected.
+    #[must_use]
+    pub fn with_line_limit(mut self, bytes_max: usize) -> Self {
+        self.bytes_max = self.bytes_max.min(bytes_max);
+        self
     }
 
     /// Returns the offset in `buffer` after the next line, or `None` at the end of the input.
@@ -43,11 +52,11 @@ impl<R: Read> Lines<R> {
             }
             self.buffer.drain(..std::mem::take(&mut self.begin));
             scanned = self.buffer.len();
-            if scanned > STATEMENT_BYTES_MAX {
+            if scanned > self.bytes_max {
                 return Err(ScriptError::TooLong {
                     line: self.text.line(),
                     what: "the statement",
-                    limit_bytes: STATEMENT_BYTES_MAX,
+                    limit_bytes: self.bytes_max,
                 });
             }
             match self.more {

@@ -53,6 +53,7 @@ pub struct Script<R: Read> {
     has_carriage_return: bool,
     /// Whether the end of the input or an error has been reached.
     finished: bool,
+    bytes_max: usize,
 }
 
 /// The location of a statement in the buffer.
@@ -79,7 +80,17 @@ impl<R: Read> Script<R> {
             line: 1,
             has_carriage_return: false,
             finished: false,
+            bytes_max: STATEMENT_BYTES_MAX,
         }
+    }
+
+    /// Lowers the limit at which a statement is rejected instead of collected. A statement that
+    /// ends within one more chunk of the input is still returned.
+    #[must_use]
+    pub fn with_statement_limit(mut self, bytes_max: u64) -> Self {
+        self.bytes_max =
+            usize::try_from(bytes_max).map_or(self.bytes_max, |it| it.min(self.bytes_max));
+        self
     }
 
     /// Returns the number of bytes read from the input so far, before decompression.
@@ -154,11 +165,11 @@ impl<R: Read> Script<R> {
         self.at -= kept;
         self.counted = 0;
         self.begin = self.begin.map(|_| 0);
-        if self.buffer.len() > STATEMENT_BYTES_MAX {
+        if self.buffer.len() > self.bytes_max {
             return Err(ScriptError::TooLong {
                 line: self.line,
                 what: "the statement",
-                limit_bytes: STATEMENT_BYTES_MAX,
+                limit_bytes: self.bytes_max,
             });
         }
         let before = self.buffer.len();
@@ -299,6 +310,19 @@ mod tests {
         let mut script = Script::new(text.as_bytes());
         assert_eq!(script.next().unwrap().unwrap().line, (1 << 20) + 3);
         assert!(script.buffer.capacity() < 1 << 19);
+    }
+
+    #[test]
+    fn a_statement_past_the_limit_is_not_collected() {
+        let endless = b"SELECT 1;\nSELECT '".chain(std::io::repeat(b'a'));
+        let mut script = Script::new(endless).with_statement_limit(1 << 20);
+        assert!(script.next().unwrap().is_ok());
+        let error = script.next().unwrap().unwrap_err();
+        assert!(
+            matches!(error, ScriptError::TooLong { line: 2, .. }),
+            "{error}"
+        );
+        assert!(script.bytes_read() < 2 << 20);
     }
 
     #[test]

@@ -424,7 +424,8 @@ impl Upload {
         validate::fix_format(&sqlite, &self.scratch)?;
         let limit = replica.sql_memory().write_limit();
         let statements = within_memory(limit, || {
-            validate::run(&mut sqlite, &self.file, &settings.sql)
+            // SQLite copies a statement, so a longer one could never run.
+            validate::run(&mut sqlite, &self.file, &settings.sql, limit)
         })?;
         let counters = Counters {
             last_insert_id: sqlite.last_insert_rowid(),

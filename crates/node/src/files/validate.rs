@@ -219,12 +219,14 @@ fn convert_to_utf8(
     out.flush().map_err(failed)?;
     let mut translated = open(&new, functions)?;
     fix_format(&translated, scratch)?;
-    run(&mut translated, &text, &SqlSettings::default()).map_err(|error| match error {
-        FileError::Statement(why) => {
-            FileError::Input(format!("failed to convert the database to UTF-8: {why}"))
-        }
-        other => other,
-    })?;
+    run(&mut translated, &text, &SqlSettings::default(), u64::MAX).map_err(
+        |error| match error {
+            FileError::Statement(why) => {
+                FileError::Input(format!("failed to convert the database to UTF-8: {why}"))
+            }
+            other => other,
+        },
+    )?;
     Ok(new)
 }
 
@@ -233,13 +235,14 @@ pub(super) fn run(
     sqlite: &mut Connection,
     text: &Scratch,
     settings: &SqlSettings,
+    statement_bytes_max: u64,
 ) -> Result<u64, FileError> {
     let set = sqlite.pragma_update(None, "recursive_triggers", settings.recursive_triggers);
     set.map_err(failed)?;
     let _local_time = settings.local_time.enter();
     let text = BufReader::with_capacity(BUFFER_BYTES, text.cursor());
-    sqlrep_script::run_with_foreign_keys(sqlite, settings.foreign_keys, text, |_| {})
-        .map_err(script_error)
+    let script = sqlrep_script::Script::new(text).with_statement_limit(statement_bytes_max);
+    sqlrep_script::run_script(sqlite, settings.foreign_keys, script, |_| {}).map_err(script_error)
 }
 
 /// Fixes the page size and encoding of a database without a schema, so that the pragmas of a script

@@ -79,22 +79,21 @@ pub fn run(
     input: impl Read,
     progress: impl FnMut(u64),
 ) -> Result<u64, ScriptError> {
-    run_with_foreign_keys(connection, false, input, progress)
+    run_script(connection, false, Script::new(input), progress)
 }
 
-/// Like [`run()`], but `enforced` sets the initial foreign key enforcement, which applies until the
-/// script sets `PRAGMA foreign_keys` itself.
+/// Like [`run()`], for a script that may have its own limit. `enforced` sets the initial foreign
+/// key enforcement, which applies until the script sets `PRAGMA foreign_keys` itself.
 ///
 /// # Errors
 ///
 /// Fails for the same reasons as [`run()`].
-pub fn run_with_foreign_keys(
+pub fn run_script(
     connection: &mut Connection,
     enforced: bool,
-    input: impl Read,
+    mut script: Script<impl Read>,
     mut progress: impl FnMut(u64),
 ) -> Result<u64, ScriptError> {
-    let mut script = Script::new(input);
     let mut run = Run::begin(connection, enforced)?;
     let (mut statements, mut reported) = (0, 0);
     while let Some(found) = script.find()? {
