@@ -36,7 +36,8 @@ impl History {
         let mut rebuilds = Rebuilds::default();
         for entry in layout::list(directory)? {
             let name = &entry.name;
-            let file = std::fs::read(&entry.script).map_err(|error| format!("{name}: {error}"))?;
+            let file = super::text::read_file(&entry.script)
+                .map_err(|error| format!("{name}: {error}"))?;
             let migration = steps::read(&file, None, keys, &mut rebuilds);
             let migration = entry.reject_undo_file().and(migration);
             scripts.push(migration.map_err(|why| format!("{name}: {why}")));

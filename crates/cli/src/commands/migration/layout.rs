@@ -105,7 +105,7 @@ pub(super) fn list(directory: &Path) -> Result<Vec<Entry>, String> {
             script.display()
         ));
     }
-    match std::fs::read(directory.join(JOURNAL)) {
+    match super::text::read_file(&directory.join(JOURNAL)) {
         Ok(journal) => order_by_journal(entries, &journal),
         Err(error) if error.kind() == ErrorKind::NotFound => order_by_number(entries),
         Err(error) => Err(format!("failed to read {JOURNAL}: {error}")),

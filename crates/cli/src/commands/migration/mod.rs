@@ -134,7 +134,7 @@ fn read(arguments: &MigrateArguments) -> Result<Source, String> {
             Err("--from-version must be lower than --to-version".to_owned())
         }
         (false, Some(to), from) => {
-            let file = std::fs::read(path).map_err(|error| error.to_string())?;
+            let file = text::read_file(path).map_err(|error| error.to_string())?;
             Versioned::read(&file, from.unwrap_or(to - 1), to, keys).map(Source::Script)
         }
     }

@@ -4,14 +4,49 @@ use super::down;
 use super::gaps::{BREAKPOINT, offset};
 use sqlrep_lexer::tokens;
 use sqlrep_script::Lines;
+use std::io::{self, Read};
+use std::path::Path;
 
 /// [`Lines`] marks a byte that isn't valid UTF-8 with this character.
 const INVALID: char = '\0';
 
+/// Maximum size of a script, which is the default limit for the request that runs it.
+const SCRIPT_BYTES_MAX: usize = 128 << 20;
+
+/// Reads a file, but no more of it than [`decode`] needs to reject it.
+pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut file = std::fs::File::open(path)?.take(SCRIPT_BYTES_MAX as u64 + 1);
+    file.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Joins the lines of a file with LF. The limit also applies after decompression.
+fn join_lines(file: &[u8], bytes_max: usize) -> Result<String, String> {
+    let too_large = || {
+        format!(
+            "the script is larger than {bytes_max} bytes, which is too large for one request; \
+             split it, or run it with `sqlrep load`"
+        )
+    };
+    if file.len() > bytes_max {
+        return Err(too_large());
+    }
+    let mut text = String::new();
+    for line in Lines::new(file).with_line_limit(bytes_max) {
+        text += &line.map_err(|error| error.to_string())?;
+        if text.len() > bytes_max {
+            return Err(too_large());
+        }
+        text.push('\n');
+    }
+    text.pop();
+    Ok(text)
+}
+
 /// Returns the text with LF line endings, and with the same line numbers.
 pub(super) fn decode(file: &[u8]) -> Result<String, String> {
-    let lines: Result<Vec<_>, _> = Lines::new(file).collect();
-    let text = lines.map_err(|error| error.to_string())?.join("\n");
+    let text = join_lines(file, SCRIPT_BYTES_MAX)?;
     if let Some(marker) = down::find(&text) {
         let why = "this section may undo the migration; if it does, remove it from the script, \
                    and if it should run, reword this comment";
@@ -86,6 +121,24 @@ mod tests {
             assert_eq!(decode(file).unwrap(), clean);
         }
         assert_eq!(decode(b"SELECT 1 -- \xe9").unwrap(), "SELECT 1 -- %E9");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn an_endless_file_is_rejected() {
+        let file = read_file(Path::new("/dev/zero")).unwrap();
+        assert!(decode(&file).unwrap_err().contains("sqlrep load"));
+    }
+
+    #[test]
+    fn the_limit_applies_to_the_decoded_text() {
+        let wide = Vec::from_iter("\u{feff}€€€\n€€€".encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(join_lines(&wide, 19).unwrap(), "€€€\n€€€");
+        assert!(
+            join_lines(&wide, 18)
+                .unwrap_err()
+                .contains("larger than 18")
+        );
     }
 
     #[test]
