@@ -10,8 +10,12 @@ use sqlrep_script::Table;
 use std::io::Read;
 use std::ops::Range;
 
+/// Number of fields in a group. Extracting an element takes time in proportion to its whole array,
+/// so a flat array would take quadratic time in the number of columns.
+pub(super) const GROUP_FIELDS: usize = 32;
+
 pub(super) struct Batch {
-    /// An array of rows. Each row is an array of its line number and its fields.
+    /// An array of rows. Each row is an array of its line number and the groups of its fields.
     pub(super) json: String,
     pub(super) is_last: bool,
 }
@@ -50,8 +54,8 @@ impl<'a, R: Read> Batches<'a, R> {
             };
             self.review.check(&row)?;
             self.end_line = row.line + 1;
-            let fields = row.fields.into_iter().map(Value::from);
-            let json = Value::from_iter([row.line.into()].into_iter().chain(fields)).to_string();
+            let groups = row.fields.chunks(GROUP_FIELDS).map(Value::from);
+            let json = Value::from_iter([row.line.into()].into_iter().chain(groups)).to_string();
             bytes += json.len();
             rows.push(json);
         }

@@ -1,6 +1,7 @@
 //! Inserts the rows of a batch or of a staging table, and finds the line of a row that fails.
 
 use super::ShellError;
+use super::batches::GROUP_FIELDS;
 use super::columns::Mapping;
 use super::database::Database;
 use super::error::with_prefix;
@@ -55,7 +56,7 @@ impl Source<'_> {
 pub(super) struct Insert<'a> {
     /// The statement that creates the table, if it doesn't exist.
     create: Option<String>,
-    /// The INSERT statement, up to its FROM clause.
+    /// The INSERT statement, up to the FROM clause of its subquery.
     insert: String,
     table: &'a str,
     source: Source<'a>,
@@ -64,14 +65,19 @@ pub(super) struct Insert<'a> {
 impl<'a> Insert<'a> {
     pub(super) fn new(name: &'a str, mapping: &Mapping, source: Source<'a>) -> Self {
         let (table, columns) = (quote(name), mapping.columns.iter());
+        let value = |field| format!("group{} ->> {}", field / GROUP_FIELDS, field % GROUP_FIELDS);
         let (names, values): (Vec<_>, Vec<_>) = columns
-            .map(|(name, field)| (quote(name), format!("fields ->> {}", field + 1)))
+            .map(|(name, field)| (quote(name), value(field)))
             .unzip();
         let (names, values) = (names.join(", "), values.join(", "));
+        let last = mapping.columns.iter().map(|(_, field)| *field).max();
+        let groups = (0..=last.unwrap_or(0) / GROUP_FIELDS)
+            .map(|group| format!("fields -> {} AS group{group}", group + 1));
+        let groups = Vec::from_iter(groups).join(", ");
         let definition = mapping.definition.as_ref();
         Self {
             create: definition.map(|columns| format!("CREATE TABLE {table} {columns}")),
-            insert: format!("INSERT INTO {table} ({names}) SELECT {values}"),
+            insert: format!("INSERT INTO {table} ({names}) SELECT {values} FROM (SELECT {groups}"),
             table: name,
             source,
         }
@@ -83,7 +89,9 @@ impl<'a> Insert<'a> {
         database: &mut impl Database,
         Range { start, end }: Range<u64>,
     ) -> Result<(), ShellError> {
-        let filter = format!("WHERE line >= {start} AND line < {end} ORDER BY line");
+        // The OFFSET keeps SQLite from merging the subquery, which would extract a group per field.
+        let filter =
+            format!("WHERE line >= {start} AND line < {end} ORDER BY line LIMIT -1 OFFSET 0)");
         self.source.run(database, &self.insert, &filter)
     }
 

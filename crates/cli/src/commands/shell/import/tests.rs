@@ -119,6 +119,45 @@ fn assert_rows(imported: &Imported, rows: &[&str], warning: &str) {
 }
 
 #[test]
+fn a_wide_row_is_read_once_for_each_group_of_fields() {
+    let fields = |prefix: &str| Vec::from_iter((0..200).map(|at| format!("{prefix}{at}")));
+    let csv = ["c", "a", "b"].map(|row| fields(row).join(",")).join("\n");
+    let rows = ["a", "b"].map(|row| format!("'{}'", fields(row).join("' '")));
+    assert_rows(&import("", &csv), &[&rows[0], &rows[1]], "");
+
+    // SQLite runs this function each time that it reads the row.
+    let mut sqlite = Sqlite {
+        connection: rusqlite::Connection::open_in_memory().unwrap(),
+        rows_max: u64::MAX,
+        warnings: RefCell::default(),
+    };
+    let reads = std::sync::Arc::new(sqlrep_env::Lock::new(0));
+    let counted = reads.clone();
+    let read = move |_: &mut rusqlite::functions::Context<'_>| {
+        *counted.lock() += 1;
+        Ok("[]")
+    };
+    let flags = rusqlite::functions::FunctionFlags::SQLITE_UTF8;
+    (sqlite
+        .connection
+        .create_scalar_function("read", 0, flags, read))
+    .unwrap();
+    let schema = format!(
+        "CREATE TABLE t ({}); CREATE TABLE lines AS SELECT 1 AS line;
+        CREATE VIEW staged AS SELECT line, read() AS fields FROM lines",
+        fields("c").join(",")
+    );
+    sqlite.connection.execute_batch(&schema).unwrap();
+    let mapping = Mapping {
+        columns: fields("c").into_iter().zip(0..).collect(),
+        ..Mapping::default()
+    };
+    let insert = Insert::new("t", &mapping, Source::Staging("staged"));
+    insert.run(&mut sqlite, 1..2).unwrap();
+    assert_eq!(*reads.lock(), 7);
+}
+
+#[test]
 fn fields_are_matched_by_the_names_in_the_header() {
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, name, n INT DEFAULT 5, twice AS (2 * n))";
     let subset = import(schema, " Name \nAnn\n");
