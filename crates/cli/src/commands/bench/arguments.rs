@@ -229,6 +229,7 @@ pub(crate) struct DatabasesArguments {
         long,
         value_name = "N",
         default_value_t = 1000,
+        value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(..=1_000_000),
         hide_default_value = true
     )]
     pub(crate) databases: usize,

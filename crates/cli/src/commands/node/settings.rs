@@ -57,7 +57,7 @@ impl NodeSettings {
         if let Some(memory) = arguments.memory {
             server.limit_memory(memory.0);
         }
-        check_nonzero(&arguments)?;
+        check_counts(&arguments)?;
         configure_node(&arguments, &mut server.node)?;
         configure_http(&arguments, &mut server.http)?;
         let http_address = configure_ports(&arguments, &mut server)?;
@@ -106,7 +106,13 @@ fn nonzero(period: Option<Period>) -> Option<Duration> {
     period.map(|period| period.0).filter(|time| !time.is_zero())
 }
 
-fn check_nonzero(arguments: &NodeArguments) -> Result<(), String> {
+/// Maximum number of reader connections, each of which has a thread.
+const READERS_MAX: usize = 4096;
+
+/// Maximum capacity of the write queue. Its channel panics if the capacity is absurd.
+const WRITE_QUEUE_MAX: usize = 500_000_000;
+
+fn check_counts(arguments: &NodeArguments) -> Result<(), String> {
     let client_requests = arguments.client_requests.map(|rate| rate as usize);
     let counts = [
         ("--readers", arguments.readers),
@@ -119,10 +125,22 @@ fn check_nonzero(arguments: &NodeArguments) -> Result<(), String> {
         ("--write-queue-capacity", arguments.write_queue_capacity),
         ("--write-queue-batch-size", arguments.write_queue_batch_size),
     ];
-    match counts.iter().find(|(_, count)| *count == Some(0)) {
-        Some((flag, _)) => Err(format!("{flag} is 0; it must be at least 1")),
-        None => Ok(()),
+    if let Some((flag, _)) = counts.iter().find(|(_, count)| *count == Some(0)) {
+        return Err(format!("{flag} is 0; it must be at least 1"));
     }
+    for (flag, count, max) in [
+        ("--readers", arguments.readers, READERS_MAX),
+        (
+            "--write-queue-capacity",
+            arguments.write_queue_capacity,
+            WRITE_QUEUE_MAX,
+        ),
+    ] {
+        if let Some(count) = count.filter(|count| *count > max) {
+            return Err(format!("{flag} is {count}; it must be at most {max}"));
+        }
+    }
+    Ok(())
 }
 
 fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(), String> {

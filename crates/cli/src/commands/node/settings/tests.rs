@@ -88,6 +88,8 @@ fn invalid_settings_are_rejected_with_advice() {
         (&["--cdc-config=ftp://h"], "--cdc-config: invalid endpoint"),
         (&["--cdc-config=stdout", "--ready-fd=1"], "another file"),
         (&["--change-feed-size=1"], "--change-feed-size"),
+        (&["--readers=100000000"], "it must be at most 4096"),
+        (&["--write-queue-capacity=4294967295"], "it must be at most"),
         (&["--queue=0"], "--queue is 0"),
         (&["--read-queue=0"], "--read-queue is 0"),
         (&["--connections=0"], "--connections is 0"),
