@@ -121,7 +121,7 @@ pub use transport::{
     FrameReceiver, FrameSender, Lane, Link, MemberCall, Transport, TransportError,
 };
 pub use write::{
-    CommitOutcome, PendingStep, ReserveOptions, Reserved, Route, WriterHolder, Written,
+    CommitOutcome, PLACE_KEPT, PendingStep, ReserveOptions, Reserved, Route, WriterHolder, Written,
 };
 
 /// Whether this build asserts invariants, as tests and the simulation do.

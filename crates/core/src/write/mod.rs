@@ -32,7 +32,7 @@ mod writes;
 pub use attempts::Written;
 pub(crate) use counters::Counters;
 pub(crate) use proposer::Proposer;
-pub use queue::WriterHolder;
+pub use queue::{PLACE_KEPT, WriterHolder};
 pub use reserve::{CommitOutcome, PendingStep, ReserveOptions, Reserved};
 pub(crate) use writers::{Pause, Writer, Writers};
 pub use writes::Route;

@@ -6,7 +6,7 @@ use super::keeper::Keeper;
 use super::line::{Line, Turn};
 use super::socket::PageServiceOptions;
 use super::state::Mounts;
-use sqlrep_core::{NodeId, WriteError};
+use sqlrep_core::{NodeId, PLACE_KEPT, WriteError};
 use sqlrep_env::Lock;
 use sqlrep_pages_wire::{Failure, FailureKind, Hello, OFFER_TIME};
 use std::sync::Arc;
@@ -53,6 +53,16 @@ pub(super) struct Claim {
     kept: Option<Kept>,
     /// Whether the claim outlasts its commits.
     is_exclusive: bool,
+    /// Present from the first attempt until the claim has the writer.
+    attempts: Option<Attempts>,
+}
+
+/// A series of attempts to obtain the writer, which keep their place in the line.
+#[derive(Clone, Copy)]
+struct Attempts {
+    began: Instant,
+    /// When the last attempt left the line.
+    left: Instant,
 }
 
 /// The time until which the client may keep the writer, and the task that enforces it.
@@ -88,6 +98,7 @@ impl Claim {
             client,
             kept: None,
             is_exclusive: false,
+            attempts: None,
         }
     }
 
@@ -195,7 +206,11 @@ impl Claim {
         if self.coming_turn.is_some() || self.turn.lock().is_some() {
             return false;
         }
-        match self.line.join(&self.mounts) {
+        let now = Instant::now();
+        let retried = self.attempts.filter(|it| now - it.left <= PLACE_KEPT);
+        let began = retried.map_or(now, |it| it.began);
+        self.attempts = Some(Attempts { began, left: now });
+        match self.line.join(&self.mounts, began) {
             Ok(turn) => self.begin_turn(turn),
             Err(coming) => self.coming_turn = Some(coming),
         }
@@ -241,7 +256,7 @@ impl Claim {
     /// Keeps the writer for `limit` from now on, which work can extend up to `total`. If
     /// `is_in_use`, reaching the limit is reported.
     fn keep(&mut self, limit: Duration, total: Duration, is_in_use: bool) {
-        self.kept = None;
+        (self.kept, self.attempts) = (None, None);
         let (hold, chain, turn) = (self.hold(), self.chain(), self.turn.clone());
         let (since, until) = (Instant::now(), Arc::new(Lock::new(after(limit))));
         let (end, latest) = (until.clone(), after(limit.max(total)));
@@ -300,6 +315,7 @@ impl Claim {
         let waited = timeout_at(deadline, self.wait_for_turn()).await;
         let turn = waited.ok().and_then(|()| self.turn.lock().take());
         let waited = since.elapsed();
+        self.attempts = None;
         turn.ok_or(WriteError::Expired { waited })
     }
 
@@ -313,6 +329,9 @@ impl Claim {
     /// Leaves the line, and returns the turn if it had come.
     fn leave(&mut self) -> Option<Turn> {
         self.stop_keeping();
+        if let Some(attempts) = &mut self.attempts {
+            attempts.left = Instant::now();
+        }
         self.coming_turn = None;
         self.turn.lock().take()
     }

@@ -25,8 +25,14 @@ pub(super) struct Line(Lock<State>);
 struct State {
     /// Whether a [`Turn`] exists.
     is_taken: bool,
-    /// A connection has at most one open entry. Each join removes the closed ones.
-    waiting: VecDeque<oneshot::Sender<Turn>>,
+    /// The longest wait first. A connection has at most one open entry. Each join removes the
+    /// closed ones.
+    waiting: VecDeque<Waiter>,
+}
+
+struct Waiter {
+    since: Instant,
+    turn: oneshot::Sender<Turn>,
 }
 
 /// The front of a line. Dropping it gives the next client its turn, and releases the hold in the
@@ -42,23 +48,25 @@ pub(super) struct Turn {
 
 impl Line {
     /// Returns the turn if the line is empty, and otherwise its future. Dropping that leaves the
-    /// line.
+    /// line. The client has been trying to obtain the writer `since` that time.
     pub(super) fn join(
         self: &Arc<Self>,
         mounts: &Arc<Mounts>,
+        since: Instant,
     ) -> Result<Turn, oneshot::Receiver<Turn>> {
         let mut state = self.0.lock();
         if !std::mem::replace(&mut state.is_taken, true) {
             return Ok(Turn::new(self.clone(), mounts.clone()));
         }
-        let (sender, turn) = oneshot::channel();
-        state.waiting.retain(|other| !other.is_closed());
-        state.waiting.push_back(sender);
-        Err(turn)
+        let (turn, coming) = oneshot::channel();
+        state.waiting.retain(|other| !other.turn.is_closed());
+        let at = state.waiting.partition_point(|other| other.since <= since);
+        state.waiting.insert(at, Waiter { since, turn });
+        Err(coming)
     }
 
     fn is_awaited(&self) -> bool {
-        self.0.lock().waiting.iter().any(|it| !it.is_closed())
+        self.0.lock().waiting.iter().any(|it| !it.turn.is_closed())
     }
 
     fn next(&self) -> Option<oneshot::Sender<Turn>> {
@@ -67,7 +75,9 @@ impl Line {
             state.is_taken,
             "only the one turn of a line passes itself on"
         );
-        let next = std::iter::from_fn(|| state.waiting.pop_front()).find(|it| !it.is_closed());
+        let next = std::iter::from_fn(|| state.waiting.pop_front())
+            .map(|it| it.turn)
+            .find(|it| !it.is_closed());
         state.is_taken = next.is_some();
         next
     }

@@ -6,21 +6,25 @@
 //! requests immediately. While the queue is paused (safety rule 20: leadership transfer), requests
 //! are accepted but none is taken out.
 //!
-//! Invariant: items leave the queue in FIFO order (safety rule 41: sessions). Only a transaction
-//! that reclaims the writer after a change of the leader goes to the front.
+//! Invariant: items leave the queue in FIFO order (safety rule 41: sessions). A transaction that
+//! reclaims the writer after a change of the leader goes to the front, and one that is retried
+//! promptly returns to its place.
 
 mod exclusive;
+mod places;
 mod standing;
 #[cfg(test)]
 mod tests;
 
 pub use exclusive::WriterHolder;
 pub(crate) use exclusive::{Exclusive, ExclusiveRequest, Granted};
+pub use places::PLACE_KEPT;
 
 use crate::deadline::after;
 use crate::state::{Client, QueueResponse};
 use crate::{Settings, Term, WriteError};
 use exclusive::Holder;
+use places::Places;
 use sqlrep_env::Lock;
 use standing::Standing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +75,7 @@ struct State<Q, R, G> {
     /// The transaction that has exclusive use of the writer.
     holder: Option<Holder>,
     standing: Standing<G>,
+    places: Places,
     /// Number of items that have been queued.
     count: u64,
     bytes: usize,
@@ -125,6 +130,7 @@ impl<Q, R, G> Queue<Q, R, G> {
             exclusive: BTreeSet::new(),
             holder: None,
             standing: Standing::Absent,
+            places: Places::default(),
             count: 0,
             bytes: 0,
             reclaim_time: Duration::ZERO,
@@ -400,9 +406,11 @@ impl<Q, R, G> State<Q, R, G> {
     fn insert(&mut self, waiting: Waiting<Q, R, G>) -> u64 {
         self.count += 1;
         self.bytes += waiting.bytes().unwrap_or(0);
+        let last = LAST_RECLAIM + self.count;
         let number = match &waiting {
-            Waiting::Exclusive(exclusive) if exclusive.request.reclaims => self.count,
-            _ => LAST_RECLAIM + self.count,
+            Waiting::Exclusive(it) if it.request.reclaims => self.count,
+            Waiting::Exclusive(it) => self.places.take(&it.request.client).unwrap_or(last),
+            Waiting::Request { .. } => last,
         };
         if matches!(&waiting, Waiting::Exclusive(_)) {
             self.exclusive.insert(number);
@@ -485,7 +493,8 @@ enum Waited<T> {
 
 impl<Q, R, G> Position<'_, Q, R, G> {
     /// Waits for `response` until `deadline`. After `busy_max`, gives up early if an interactive
-    /// transaction is ahead. One check is enough, because only a reclaim can overtake this item.
+    /// transaction is ahead. One check is enough, because only a transaction that has
+    /// waited before can overtake this item.
     async fn wait<T>(
         &self,
         response: &mut oneshot::Receiver<T>,
@@ -518,7 +527,13 @@ impl<Q, R, G> Position<'_, Q, R, G> {
 
 impl<Q, R, G> Drop for Position<'_, Q, R, G> {
     fn drop(&mut self) {
-        self.withdraw();
+        let mut state = self.queue.state();
+        // Nothing else refers to the number any more, so a retry can have it.
+        if let Some(Waiting::Exclusive(left)) = state.remove(self.number)
+            && !left.request.reclaims
+        {
+            state.places.keep(left.request.client, self.number);
+        }
     }
 }
 

@@ -220,3 +220,29 @@ async fn closed_queue_returns_requests_and_accepts_none() {
         Err(WriteError::Stopped)
     ));
 }
+
+/// Rule 41: a client whose timeout is shorter than a round of the queue still gets its turn.
+#[tokio::test(start_paused = true)]
+async fn client_that_gives_up_and_retries_promptly_keeps_its_place() {
+    let queue = queue(10, 1000);
+    let push = |client: &str| {
+        let client = client.to_owned();
+        queue.push_exclusive(ExclusiveRequest { client, ..on(None) })
+    };
+    let next = || queue.next_exclusive(|_| true).unwrap().1.request.client;
+    for (pause_ms, order) in [(0, "abc"), (200, "abc"), (300, "acb")] {
+        let (_first, impatient, _last) = (push("a"), push("b"), push("c"));
+        drop(impatient);
+        tokio::time::advance(Duration::from_millis(pause_ms)).await;
+        drop(push("b"));
+        let _retry = push("b");
+        assert_eq!([next(), next(), next()].concat(), order);
+    }
+
+    // A place that is being kept delays nobody, and is good for one turn.
+    drop(push("a"));
+    let _other = push("b");
+    assert_eq!(next(), "b");
+    let _all = (push("c"), push("a"), push("a"));
+    assert_eq!([next(), next(), next()].concat(), "aca");
+}

@@ -108,6 +108,43 @@ fn queue_reports_other_transactions_and_an_offer_expires() {
     });
 }
 
+/// Four writers keep the writer for 10 ms each, and a fifth waits for about 15 ms at a time.
+fn a_client_that_retries_after_a_short_timeout_gets_its_turn() {
+    for chains in [false, true] {
+        simulated(async || {
+            let (nodes, _, follower) = start(&mut World::new(211)).await;
+            let service = mount(&nodes[follower], |options| options.chains = chains);
+            let mut patient = JoinSet::new();
+            for process in 1..=4 {
+                let mut client = connect_with(&service, hello(process)).await.unwrap();
+                patient.spawn(async move {
+                    loop {
+                        client.reserve(None, true).await.unwrap();
+                        sleep(Duration::from_millis(10)).await;
+                        client.call(&Request::Release).await.unwrap();
+                    }
+                });
+            }
+            sleep(SECOND).await;
+
+            let mut impatient = connect_with(&service, hello(5)).await.unwrap();
+            let mut turns = 0;
+            // With a fixed timeout, each turn could come just as the client gives up.
+            for timeout_ms in (12..=18).cycle().take(100) {
+                let (limit, reserve) = (
+                    Duration::from_millis(timeout_ms),
+                    impatient.reserve(None, true),
+                );
+                let reserved = tokio::time::timeout(limit, reserve).await;
+                turns += u32::from(reserved.is_ok_and(Result::unwrap));
+                impatient.send(&Request::Release).await.unwrap();
+                while impatient.receive().await.unwrap() != Response::Released {}
+            }
+            assert!(turns >= 15, "{turns} turns with chains={chains}");
+        });
+    }
+}
+
 fn expired_offer_is_released_although_its_client_continues() {
     simulated(async || {
         let mut world = World::new(209);
@@ -260,6 +297,7 @@ test_in_mode!(page, Page:
     writers_on_every_node_take_turns,
     first_commit_creates_the_database_and_reports_the_state_after_it,
     queue_reports_other_transactions_and_an_offer_expires,
+    a_client_that_retries_after_a_short_timeout_gets_its_turn,
     expired_offer_is_released_although_its_client_continues,
     leader_that_is_occupied_for_long_counts_as_busy,
     stopped_client_loses_the_writer_at_the_limit,
