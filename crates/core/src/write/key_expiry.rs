@@ -37,7 +37,7 @@ impl<M: StateMachine> Writes<M> {
         tokio::join!(expire, self.inherit_ages());
     }
 
-    /// Asks each voter once for its ages, or until this process is as old as a key has to be.
+    /// Asks each voter once for its ages, if there are keys before this process has their age.
     async fn inherit_ages(&self) {
         let started = Instant::now();
         let mut heard = BTreeSet::from([self.state.node]);
@@ -49,8 +49,10 @@ impl<M: StateMachine> Writes<M> {
             if unheard.is_empty() && members.peers.contains_key(&self.state.node) {
                 return;
             }
-            let requests = unheard.into_iter().map(|node| self.inherit_from(node));
-            heard.extend(join_all(requests).await.into_iter().flatten());
+            if self.state.keys.borrow().client_bytes() > 0 {
+                let requests = unheard.into_iter().map(|node| self.inherit_from(node));
+                heard.extend(join_all(requests).await.into_iter().flatten());
+            }
             sleep(retries.advance()).await;
         }
     }

@@ -22,8 +22,9 @@ pub(crate) struct Messages {
 
 impl Messages {
     fn add(&mut self, way: Way, message: String) {
-        let is_heartbeat = message.starts_with("heartbeat") || message == "Echo";
-        if is_heartbeat || self.last.get(&way) == Some(&message) {
+        let background = ["heartbeat", "Echo", "KeyAges"];
+        let is_background = background.iter().any(|it| message.starts_with(it));
+        if is_background || self.last.get(&way) == Some(&message) {
             return;
         }
         self.last.insert(way, message.clone());
