@@ -66,7 +66,7 @@ pub struct Settings {
     /// snapshot or catching up. A follower that needs older entries receives a snapshot instead
     /// (safety rule 17: log retention).
     pub log_retention_max_bytes: u64,
-    /// Maximum number of append requests in flight to one follower.
+    /// Maximum number of append requests in flight to one follower that responds promptly.
     pub replication_window: usize,
     /// Maximum size in bytes of the entries in one append request. A larger entry is sent alone.
     pub replication_bytes_max: usize,
@@ -206,7 +206,9 @@ impl Settings {
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: 20_000,
-            backoff: Some("100ms 200ms 400ms 800ms ...2s".to_owned()),
+            // A follower whose disk has stalled closes its links. Once the disk returns, writes may
+            // have to wait for the next attempt.
+            backoff: Some("100ms 200ms ...400ms".to_owned()),
             // Elections are enabled later, once the node is known not to be quarantined.
             enable_elect: false,
             // See `raft::timers`.

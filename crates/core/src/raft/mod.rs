@@ -68,6 +68,7 @@ mod tasks;
 mod timers;
 mod view;
 mod vote_guard;
+mod window;
 mod wire;
 
 pub(crate) use addresses::Addresses;

@@ -2,20 +2,18 @@
 //! link.
 //!
 //! ```text
-//!   acquire a slot ─► next request ─► link ─► follower ─► responses in order ─► release the slot
+//!   wait for room ─► next request ─► link ─► follower ─► responses in order
 //! ```
 //!
-//! A slot is acquired *before* the next request is taken from openraft. While the window is full,
-//! new entries therefore accumulate into one larger request. The first rejection ends the stream.
+//! The next request is taken from openraft only once the [`Window`] has room. Until then, new
+//! entries therefore accumulate into one larger request. The first rejection ends the stream.
 //! Each stream has its own link, so a response cannot reach the wrong stream.
 //!
 //! Openraft implements its retry backoff *inside* the request stream. The first request is
 //! therefore taken before the link is opened. Otherwise a peer that refuses connections would be
 //! retried in a busy loop.
 //!
-//! Invariant 1: the number of requests in flight never exceeds the window.
-//!
-//! Invariant 2: the link stays open in both directions until the last response has been read.
+//! Invariant: the link stays open in both directions until the last response has been read.
 
 use super::client::{Client, Rpc, unreachable};
 use super::wire::{AppendRequest, AppendResponse};
@@ -24,8 +22,9 @@ use crate::codec::{self, CodecError};
 use crate::raft::commit_notify::CommitNotifier;
 use crate::raft::gate::Gate;
 use crate::raft::lease::Lease;
-use crate::raft::proof::{Proofs, Sent};
+use crate::raft::proof::Proofs;
 use crate::raft::standby::{Standby, Streak};
+use crate::raft::window::Window;
 use crate::state::Frontier;
 use crate::{
     FrameReceiver, FrameSender, Lane, Link, LogIndex, NodeId, Settings, StateMachine,
@@ -35,12 +34,9 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::base::BoxStream;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::TypeConfigExt;
-use sqlrep_env::Lock;
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// The time that a request may take for each of its bytes, which corresponds to 2 Mbit/s. A retry
 /// starts from the first byte, so under a fixed timeout a large entry might never arrive.
@@ -61,65 +57,15 @@ enum StreamError {
     Silent(Duration),
 }
 
-/// The window state shared by the sending and receiving halves.
-struct Window {
-    /// Maximum number of append requests in flight.
-    requests: usize,
-    slots: Semaphore,
-    /// The requests in flight and their sizes, in the order in which their responses arrive.
-    in_flight: Lock<VecDeque<(Sent, u32)>>,
-    /// One past the last entry that the follower has acknowledged on this stream, or zero if there
-    /// is none yet.
-    matched_end: AtomicU64,
-    /// Set when all requests have been sent.
-    complete: watch::Sender<bool>,
-}
-
-impl Window {
-    fn new(requests: usize) -> Self {
-        Self {
-            requests,
-            slots: Semaphore::new(requests),
-            in_flight: Lock::default(),
-            matched_end: AtomicU64::new(0),
-            complete: watch::channel(false).0,
-        }
-    }
-
-    fn matched(&self) -> Option<LogIndex> {
-        let end = self.matched_end.load(Ordering::Relaxed);
-        end.checked_sub(1).map(LogIndex)
-    }
-
-    /// Returns the request's commit index if it was reached without this follower. Returns `None`
-    /// while the follower is catching up.
-    fn committed_without_follower(
-        &self,
-        request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Option<LogIndex> {
-        let committed = LogIndex(request.leader_commit?.index());
-        let last = LogIndex(request.entries.last()?.log_id.index());
-        (self.matched()? < committed && committed <= last).then_some(committed)
-    }
-
-    fn is_drained(&self) -> bool {
-        self.in_flight.lock().is_empty()
-    }
-
-    /// Returns whether all requests have been sent and have a response.
-    fn is_finished(&self) -> bool {
-        *self.complete.borrow() && self.is_drained()
-    }
-
-    /// Waits until all requests have been sent and have received a response. Call it again after
-    /// each response.
-    async fn finished(&self) {
-        let mut complete = self.complete.subscribe();
-        let known = complete.wait_for(|complete| *complete).await.is_ok();
-        if !known || !self.is_drained() {
-            std::future::pending::<()>().await;
-        }
-    }
+/// Returns the request's commit index if it was reached without a follower at position `matched`.
+/// Returns `None` while the follower is catching up.
+fn committed_without_follower(
+    matched: Option<LogIndex>,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Option<LogIndex> {
+    let committed = LogIndex(request.leader_commit?.index());
+    let last = LogIndex(request.entries.last()?.log_id.index());
+    (matched? < committed && committed <= last).then_some(committed)
 }
 
 /// Aborts the sending task when the receiving half is dropped.
@@ -214,30 +160,22 @@ impl Requests {
         let (window, mut input) = (&self.window, input.fuse());
         let mut streak = Streak::default();
         loop {
-            let Ok(slot) = window.slots.acquire().await else {
-                return;
-            };
-            slot.forget();
+            window.wait_for_room().await;
             // A holder's reads wait for commits, and commits wait for the holder.
             let request = match self.gate.has_lease(self.to) {
                 true => input.next().await,
                 false => self.commit_notifier.next(&mut input).await,
             };
             let Some(request) = request else {
-                window.complete.send_replace(true);
+                window.complete();
                 drop(input);
-                // Invariant 2: dropping `sender` would half-close the connection, and many proxies
+                // Dropping `sender` would half-close the connection, and many proxies
                 // then close the other direction too. `Writer` aborts this task when the stream
                 // ends.
                 return std::future::pending().await;
             };
-            let sent = (vote_out(&request.vote).term, self.proofs.now());
-            window.in_flight.lock().push_back((sent, 0));
-            debug_assert!(
-                window.in_flight.lock().len() <= window.requests,
-                "requests in flight exceed the window"
-            );
-            let passed = window.committed_without_follower(&request);
+            window.begin_request((vote_out(&request.vote).term, self.proofs.now()));
+            let passed = committed_without_follower(window.matched(), &request);
             let passed = passed.filter(|_| !self.gate.has_lease(self.to));
             let request = AppendRequest::out(request, &self.lease, &self.frontier).await;
             debug_assert!(
@@ -246,9 +184,7 @@ impl Requests {
             );
             let frame = codec::encode(&request);
             drop(request);
-            if let Some((_, bytes)) = window.in_flight.lock().back_mut() {
-                *bytes = u32::try_from(frame.len()).unwrap_or(u32::MAX);
-            }
+            window.set_request_bytes(frame.len());
             if sender.send(frame).await.is_err() {
                 // The receiving half sees the same broken link and reports it.
                 return;
@@ -278,10 +214,8 @@ impl Responses {
         }
         match self.response().await {
             Ok(Some(response)) => {
-                self.window.slots.add_permits(1);
                 if let Ok(Some(id)) = &response {
-                    let end = id.index().saturating_add(1);
-                    self.window.matched_end.fetch_max(end, Ordering::Relaxed);
+                    self.window.record_match(LogIndex(id.index()));
                     self.gate.acknowledge(self.from, entry_id(id));
                     self.gate.pass(entry_id(id)).await;
                 }
@@ -318,7 +252,7 @@ impl Responses {
                 false => Err(StreamError::Ended),
             };
         };
-        let Some((sent, _)) = self.window.in_flight.lock().pop_front() else {
+        let Some(sent) = self.window.end_request() else {
             let what = "received a response without a request".to_owned();
             return Err(CodecError::Meaning(what).into());
         };
@@ -352,7 +286,7 @@ async fn cut_off(
 async fn silence(window: &Window, limit: Duration) -> Duration {
     let mut before = false;
     loop {
-        let oldest = window.in_flight.lock().front().map(|(_, bytes)| *bytes);
+        let oldest = window.oldest_bytes();
         if before && let Some(bytes) = oldest {
             let transfer = TIME_PER_BYTE * bytes;
             tokio::time::sleep(transfer).await;
@@ -409,10 +343,9 @@ mod tests {
         let window = Arc::new(Window::new(4));
         let clock = LeaseClock::new(sqlrep_env::Env::inline(1).clock, &Settings::default());
         let proofs = Arc::new(Proofs::new(NodeId::new(1).unwrap(), clock.clone()));
-        window
-            .in_flight
-            .lock()
-            .resize(in_flight, ((crate::Term(1), proofs.now()), 0));
+        for _ in 0..in_flight {
+            window.begin_request((crate::Term(1), proofs.now()));
+        }
         let gate = Arc::new(Gate::new(NodeId::new(1).unwrap(), clock));
         let to = NodeId::new(2).unwrap();
         let requests = Requests {

@@ -213,3 +213,53 @@ async fn follower_whose_disk_is_stalled_accepts_no_entries_on_an_open_link() {
         assert_eq!(log(&lab, 3).unsynced_bytes(), before, "{delay_ms} ms");
     }
 }
+
+/// A mount's client holds the cluster's writer while its node catches up.
+#[tokio::test(start_paused = true)]
+async fn follower_whose_disk_is_slow_applies_entries_without_delay() {
+    for sync_ms in [100, 500, 1500] {
+        let lab = old_cluster(3).await;
+        let sync_slowly = async {
+            loop {
+                log(&lab, 3).hang();
+                sleep(sync_ms * MS).await;
+                log(&lab, 3).resume();
+                sleep(MS).await;
+            }
+        };
+        let measure = async {
+            let mut lags = Vec::new();
+            for _ in 0..200 {
+                write(&lab, 1, "a").await.unwrap();
+                let slow = &lab.node(3).member;
+                lags.push(timed(async { slow.catch_up(LONG).await.unwrap() }).await);
+                sleep(40 * MS).await;
+            }
+            lags.iter().sum::<Duration>() / 200
+        };
+        let lag = tokio::select! {
+            never = sync_slowly => never,
+            lag = measure => lag,
+        };
+        assert!(lag < sync_ms * MS / 10, "{lag:?} with {sync_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_resume_at_once_after_a_majority_of_the_disks_has_paused() {
+    let lab = old_cluster(3).await;
+    for pause_ms in (1_000..20_000).step_by(1_300) {
+        let leader = lab.leads().unwrap();
+        let followers = || (1..=3).filter(move |id| *id != leader);
+        followers().for_each(|id| log(&lab, id).hang());
+        // The write starts the syncs. It may time out.
+        let stuck = tokio::time::timeout(pause_ms * MS, async {
+            write(&lab, leader, "a").await.unwrap_err();
+            std::future::pending::<()>().await;
+        });
+        stuck.await.unwrap_err();
+        followers().for_each(|id| log(&lab, id).resume());
+        let waited = write_for(&lab, leader, 3 * SECOND).await;
+        assert!(waited < SECOND, "{waited:?} after {pause_ms} ms");
+    }
+}

@@ -168,17 +168,22 @@ async fn votes_do_not_wait_for_entries() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// The number of append requests in flight to a follower reaches the window size and never exceeds
-/// it.
+/// The number of append requests in flight to a follower reaches the window size. It exceeds that
+/// size only if the responses are late, and then has another limit.
 #[tokio::test(start_paused = true)]
 async fn replication_window_is_respected() {
-    for window in [1, 2, 5] {
+    for (window, latency_ms, most) in [
+        (1, 5, 1..=1),
+        (2, 5, 2..=2),
+        (5, 5, 5..=5),
+        (2, 100, 3..=64),
+    ] {
         let mut settings = Settings::default();
         settings.replication_window = window;
         settings.in_flight_entries_max = 100;
         settings.gather_requests_max = 1;
         let (cluster, entries, leader, _) = three(Lane::Append, settings).await;
-        cluster.network.set_latency(Duration::from_millis(50));
+        (cluster.network).set_latency(Duration::from_millis(latency_ms));
         let pushes = (0..100).map(|n| {
             let member = cluster.node(leader).member.clone();
             tokio::spawn(async move {
@@ -192,7 +197,11 @@ async fn replication_window_is_respected() {
             push.await.unwrap().unwrap();
         }
         assert_eq!(cluster.agreed(101).await.len(), 101);
-        assert_eq!(entries.unanswered_max.load(Ordering::Acquire), window);
+        let reached = entries.unanswered_max.load(Ordering::Acquire);
+        assert!(
+            most.contains(&reached),
+            "{reached} with a window of {window}"
+        );
     }
 }
 
