@@ -112,7 +112,7 @@ pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
     &faults::stalls::KINDS,
-    &[faults::hangs::HANGING],
+    &faults::hangs::COUNTERS,
     &simulation::disk_trial::COUNTERS,
     &[client::failovers::DEPOSED_READS, simulation::FIVE_NODES],
     &machine::CHANGES,

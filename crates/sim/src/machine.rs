@@ -230,6 +230,10 @@ impl Machine {
         self.state.lock().reports_hang = false;
     }
 
+    pub(crate) fn is_hanging(&self) -> bool {
+        self.hang.lock().is_some()
+    }
+
     pub(crate) fn reports_hang(&self) -> bool {
         self.state.lock().reports_hang
     }

@@ -5,6 +5,7 @@
 //! against the checksum of every state that it reads.
 
 use super::{Client, REGISTERS, RETRIES, session, transactions};
+use crate::faults::hangs;
 use crate::history::{CallResult, Operation, SessionEnd, TransferMethod};
 use crate::world::Stage;
 use sqlrep_core::ReadLevel;
@@ -56,7 +57,8 @@ impl Client {
                 true => drop(bursts.tick().await),
                 false => tokio::time::sleep(self.random.millis(0, 80)).await,
             }
-            let connection = match kept.take() {
+            // Some applications connect for each request.
+            let connection = match kept.take().filter(|_| !self.random.chance(10)) {
                 Some(connection) => Ok(connection),
                 None => self.connect(&service).await,
             };
@@ -88,6 +90,9 @@ impl Client {
     }
 
     pub(super) async fn connect(&self, service: &PageService) -> Result<Connection, ClientError> {
+        if self.machine.is_hanging() {
+            self.world.count(hangs::CONNECTIONS);
+        }
         let wait_ms = 3000;
         Connection::connect(
             stream(service),
