@@ -54,6 +54,12 @@ async function failedTransactionsAreReported(user) {
   assert.match(await run(`${kept}; ${lost}`), ROLLED_BACK);
   assert.deepEqual(await badges(user), ["rolled back"]);
   assert.equal(await balance(), 60);
+
+  // A savepoint undoes only what follows it, even if a released one had the same name.
+  const inner = `SAVEPOINT a; ${SPEND}; RELEASE a`;
+  await cells(`BEGIN; ${SPEND}; SAVEPOINT "A"; ${SPEND}; ${inner}; ROLLBACK TO a; ${SPEND}; END`);
+  assert.deepEqual(await badges(user), ["rolled back", "rolled back"]);
+  assert.equal(await balance(), 40);
 }
 
 /** @param {User} user */

@@ -17,6 +17,10 @@
 /** White space and comments before a statement. */
 const PREAMBLE = /^(?:\s|--[^\n]*|\/\*[\s\S]*?\*\/)*/;
 
+/** A comment, a quoted name or a word. */
+const TOKEN =
+  /--[^\n]*|\/\*[\s\S]*?\*\/|(?:"[^"]*")+|(?:'[^']*')+|`[^`]*`|\[[^\]]*]|[^\s;"'`[/-]+/g;
+
 /** The statements that can begin or end a transaction. */
 export const CONTROL = /^(?:BEGIN|COMMIT|END|ROLLBACK|SAVEPOINT|RELEASE)\b/i;
 
@@ -32,6 +36,34 @@ const COMMIT_FATES = {
 
 /** @param {string} sql */
 export const withoutPreamble = (sql) => sql.replace(PREAMBLE, "");
+
+/**
+ * Returns the savepoint that a control statement ends with, without quotes and in lower case.
+ * @param {string} sql
+ */
+function savepointOf(sql) {
+  const words = sql.match(TOKEN)?.filter((token) => !/^(?:--|\/\*)/.test(token));
+  return words
+    ?.at(-1)
+    ?.replace(/^["'`[]|["'`\]]$/g, "")
+    .toLowerCase();
+}
+
+/**
+ * Marks the changes that `ROLLBACK TO` has undone. A savepoint that isn't among them is from an
+ * earlier text, and so precedes all of them.
+ * @param {Outcome[]} pending The outcomes of the open transaction, which end with that statement.
+ * @param {string | undefined} name
+ */
+function rollBackTo(pending, name) {
+  let released = 0;
+  for (const outcome of pending.toReversed()) {
+    const isOwn = "result" in outcome && savepointOf(outcome.sql) === name;
+    if (isOwn && /^RELEASE/i.test(outcome.sql)) released++;
+    if (isOwn && /^SAVEPOINT/i.test(outcome.sql) && released-- === 0) return;
+    outcome.fate = "rolled back";
+  }
+}
 
 /** @param {number} step */
 const succeeded = (step) => ({ type: "ok", step });
@@ -87,7 +119,7 @@ export async function runBatch(connection, statements, { level, isWrapped }) {
   /** The outcomes of the open transaction. @type {Outcome[]} */
   let pending = [];
   const end = (/** @type {Fate} */ fate) => {
-    for (const outcome of pending) outcome.fate = fate;
+    for (const outcome of pending) if (outcome.fate !== "rolled back") outcome.fate = fate;
     pending = [];
     isOpen = false;
   };
@@ -112,6 +144,7 @@ export async function runBatch(connection, statements, { level, isWrapped }) {
     } else if (CONTROL.test(sql)) {
       isOpen = marker === undefined ? sql === "BEGIN" : !errors[marker];
       if (!isOpen) end(/^ROLLBACK/i.test(sql) ? "rolled back" : "final");
+      else if (/^ROLLBACK/i.test(sql)) rollBackTo(pending, savepointOf(sql));
     }
   }
   return report;
