@@ -121,9 +121,11 @@ fn write_note(text: &str, transient_columns: usize) {
 
 /// Prints an error in the same format as clap, with any secrets from the command line redacted.
 pub(crate) fn error(text: impl std::fmt::Display) {
-    note(&sqlrep_lexer::shorten_message(secrets::redact(&format!(
-        "error: {text}\n"
-    ))));
+    let text = format!("error: {text}\n");
+    let text = secrets::redact(&text);
+    // A long list, such as one of failed databases, keeps all its lines.
+    let lines = text.split_inclusive('\n');
+    note(&String::from_iter(lines.map(sqlrep_lexer::shorten_message)));
 }
 
 fn write(to: &mut impl Write, text: &str) -> io::Result<()> {
