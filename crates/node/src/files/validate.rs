@@ -8,6 +8,7 @@ use super::{failed, script_error, store_error};
 use crate::Mode;
 use sqlrep_file_format::header::SCHEMA_FORMAT;
 use sqlrep_lexer::quote;
+use sqlrep_script::{Script, ScriptError};
 use sqlrep_service::FileError;
 use sqlrep_sql::{Functions, SqlSettings};
 use sqlrep_vfs::rusqlite::types::ValueRef;
@@ -241,8 +242,16 @@ pub(super) fn run(
     set.map_err(failed)?;
     let _local_time = settings.local_time.enter();
     let text = BufReader::with_capacity(BUFFER_BYTES, text.cursor());
-    let script = sqlrep_script::Script::new(text).with_statement_limit(statement_bytes_max);
-    sqlrep_script::run_script(sqlite, settings.foreign_keys, script, |_| {}).map_err(script_error)
+    let script = Script::new(text).with_statement_limit(statement_bytes_max);
+    let ran = sqlrep_script::run_script(sqlite, settings.foreign_keys, script, |_| {});
+    ran.map_err(|error| match error {
+        ScriptError::TooLong { limit_bytes, .. } if limit_bytes as u64 == statement_bytes_max => {
+            FileError::Statement(format!(
+                "{error}. Otherwise split it, or raise write_memory_bytes_max and --memory"
+            ))
+        }
+        error => script_error(error),
+    })
 }
 
 /// Fixes the page size and encoding of a database without a schema, so that the pragmas of a script

@@ -374,6 +374,9 @@ async fn script_is_subject_to_the_memory_limit() {
     let error = fixture.load(text(30_000_000)).await.unwrap_err();
     let is_named = matches!(&error, FileError::Input(why) if why.contains("write_memory"));
     assert!(is_named, "{error}");
+    let long = format!("SELECT '{}';", "a".repeat(17 << 20));
+    let error = fixture.load(long).await.unwrap_err().to_string();
+    assert!(error.contains("longer than 8388608 bytes"), "{error}");
     fixture.load(text(1000)).await.unwrap();
 }
 
