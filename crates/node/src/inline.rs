@@ -2,8 +2,8 @@
 //!
 //! Such work is usually short, but a single step of SQLite can take seconds, and a disk can hang.
 //!
-//! Invariant (safety rule 52: stalled disks): one client thread is always free for health checks and
-//! other clients, because all kinds of inline work share one count.
+//! Invariant (safety rule 52: stalled disks): one client thread is always free for health checks
+//! and other clients, because all kinds of inline work share one count.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
