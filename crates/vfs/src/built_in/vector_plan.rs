@@ -10,7 +10,8 @@ use super::vector_input::{Columns, Kind};
 use rusqlite::ffi;
 use std::ffi::{CStr, c_int};
 
-/// The start of a plan's text. The column and the operator of each argument follow.
+/// The start of a plan's text. The column of the distance follows, and then the column and the
+/// operator of each argument.
 const PREFIX: &str = "search";
 
 /// High enough that SQLite doesn't repeat a search for each row of a small table.
@@ -108,6 +109,11 @@ pub(super) fn parse_terms(plan: &str) -> Option<Vec<Term>> {
     terms.map(parse).collect()
 }
 
+/// Parses the number of the column `distance` from the plan of a search.
+pub(super) fn parse_distance_column(plan: &str) -> Option<i64> {
+    plan.strip_prefix(PREFIX)?.split(',').next()?.parse().ok()
+}
+
 /// Fills in the plan if the constraints include a MATCH, and returns whether they do. The number of
 /// the plan is the column of the vector.
 ///
@@ -165,7 +171,9 @@ pub(super) unsafe fn plan_search(
     // If a LIMIT is omitted, SQLite may also omit the first condition of the query.
     let is_limit = c_int::from(k_constraint.op) == ffi::SQLITE_INDEX_CONSTRAINT_LIMIT;
     pass(k, is_limit);
-    let mut plan = PREFIX.to_owned();
+    let distance = columns.all.iter().position(|it| it.kind == Kind::Distance);
+    let distance = distance.ok_or(Failure::Library(ffi::SQLITE_MISUSE))?;
+    let mut plan = format!("{PREFIX}{distance}");
     for (at, constraint) in (0..).zip(constraints).filter(|(_, it)| it.usable != 0) {
         let Some(operator) = Operator::of_constraint(constraint.op) else {
             continue;

@@ -5,7 +5,8 @@
 //! A search applies each filter before `k`, or is rejected. These apply to the `k` rows instead:
 //!
 //! - conditions around a subquery that has a LIMIT, or around a MATERIALIZED CTE;
-//! - joins, and the conditions on the tables that they add.
+//! - joins, and the conditions on the tables that they add;
+//! - conditions that read only the distance and aren't a range, such as `1 - distance > 0.8`.
 //!
 //! A virtual table learns only of comparisons, so the other filters are found in the bytecode, in
 //! which names, views and triggers are already resolved. A search compiles to this:
@@ -27,13 +28,19 @@
 
 use super::bytecode::{Instruction, list_running};
 use super::vector_arguments::Failure;
-use super::vector_plan::{Operator, Term, parse_terms};
+use super::vector_plan::{Operator, Term, parse_distance_column, parse_terms};
 use rusqlite::Connection;
 use std::ops::Range;
 
 /// The instructions with which a condition jumps to the address P2.
 const JUMPS: &str = "ElseEq Eq Filter Found Ge Goto Gt If IfNot IsNull IsType Le Lt Ne Next \
     NotFound NotNull Rewind SeekRowid";
+
+/// The instructions that position a cursor in an index.
+const SEEKS: &str = "SeekGE SeekGT SeekLE SeekLT";
+
+/// The instructions that pass a finished row on.
+const OUTPUTS: &str = "AggStep ResultRow SorterInsert Yield";
 
 /// The instructions that read a value of a table or of a subquery.
 const READS: &str = "Column Copy IdxRowid Rowid SCopy VColumn";
@@ -82,6 +89,11 @@ fn starts_loop(instruction: &Instruction) -> bool {
         && matches!(instruction.p4.split_once(' '), Some(("SCAN" | "SEARCH", _)))
 }
 
+/// Whether such a loop stands for a condition with EXISTS.
+fn is_exists(instruction: &Instruction) -> bool {
+    instruction.p4.split(' ').any(|word| word == "EXISTS")
+}
+
 struct SearchLoop<'a> {
     program: &'a [Instruction],
     filter: &'a Instruction,
@@ -122,7 +134,7 @@ impl<'a> SearchLoop<'a> {
 
     /// Returns `None` if SQLite would apply a filter that the search hasn't applied.
     fn check(&self, terms: Vec<Term>) -> Option<KeyEquality> {
-        if self.repeats_for_list() || self.has_collated_list() || self.has_exists_join() {
+        if self.repeats_for_list() || self.has_collated_list() || self.filters_by_exists() {
             return None;
         }
         let mut repeated = Vec::from_iter(terms.into_iter().filter(|it| it.is_repeated()));
@@ -140,6 +152,9 @@ impl<'a> SearchLoop<'a> {
             }
             let code = &self.body[start..at];
             start = at + 1;
+            if self.reads_only_distance(code) {
+                continue;
+            }
             let term = self.comparison(code, instruction)?;
             if term == Term::KEY_EQUALS {
                 let found = self.key_equality(code)?;
@@ -183,12 +198,39 @@ impl<'a> SearchLoop<'a> {
         })
     }
 
-    /// Whether SQLite has turned a condition with EXISTS into a join.
-    fn has_exists_join(&self) -> bool {
-        self.body.iter().any(|it| {
-            let is_in_same_query = starts_loop(it) && it.p2 == self.outermost.p2;
-            is_in_same_query && it.p4.split(' ').any(|word| word == "EXISTS")
-        })
+    fn is_inner_loop(&self) -> bool {
+        !self.outermost.p4.contains(&self.filter.p4)
+    }
+
+    fn starts_joined_loop(&self, instruction: &Instruction) -> bool {
+        starts_loop(instruction) && instruction.p2 == self.outermost.p2
+    }
+
+    /// Whether the query names another table than that of the search.
+    fn is_joined(&self) -> bool {
+        let is_table = |it: &Instruction| self.starts_joined_loop(it) && !is_exists(it);
+        self.is_inner_loop() || self.body.iter().any(is_table)
+    }
+
+    /// Whether SQLite has turned a condition with EXISTS into a join, although it is a filter.
+    fn filters_by_exists(&self) -> bool {
+        let is_condition = |it: &Instruction| self.starts_joined_loop(it) && is_exists(it);
+        let Some(start) = self.body.iter().position(is_condition) else {
+            return false;
+        };
+        // The columns of the result are read after the last jump that precedes the output.
+        let rest = self.body[start..].split(|it| it.is(OUTPUTS)).next();
+        let rest = rest.unwrap_or_default();
+        let end = rest.iter().rposition(|it| it.is(JUMPS) || it.is(SEEKS));
+        let conditions = &rest[..end.unwrap_or(0)];
+        !self.is_joined() || conditions.iter().any(|it| self.reads_own_column(it))
+    }
+
+    fn reads_only_distance(&self, code: &[Instruction]) -> bool {
+        let distance = parse_distance_column(&self.filter.p4);
+        let reads = code.iter().filter(|it| self.reads_own_column(it));
+        let mut columns = reads.map(|it| Some(it.p2)).peekable();
+        columns.peek().is_some() && columns.all(|column| column == distance)
     }
 
     /// Whether the jump at this position of the body belongs to DISTINCT, `min()` or `max()`.
@@ -222,12 +264,14 @@ impl<'a> SearchLoop<'a> {
 
     /// Classifies the comparison of the key whose operands `code` computes. A comparison with a
     /// column of an enclosing query, or with an expression of a column, could be meant either way.
+    /// So could a constant in a join, because SQLite copies it from the other table's condition.
     fn key_equality(&self, code: &[Instruction]) -> Option<KeyEquality> {
         let reads_other = |it: &Instruction| it.is(READS) && !self.reads_own_column(it);
-        let is_inner_loop = !self.outermost.p4.contains(&self.filter.p4);
         match code {
-            _ if !code.iter().any(reads_other) => Some(KeyEquality::Filter),
-            [.., left, right] if is_inner_loop && left.is(READS) && right.is(READS) => {
+            _ if !code.iter().any(reads_other) => {
+                (!self.is_joined()).then_some(KeyEquality::Filter)
+            }
+            [.., left, right] if self.is_inner_loop() && left.is(READS) && right.is(READS) => {
                 Some(KeyEquality::Join)
             }
             _ => None,

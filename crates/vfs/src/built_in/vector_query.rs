@@ -31,6 +31,10 @@ impl Condition<'_> {
         matches!(self.column.kind, Kind::Key(_)) && self.operator == Operator::NotEqual
     }
 
+    fn lists_keys(&self) -> bool {
+        matches!(self.column.kind, Kind::Key(_)) && self.operator == Operator::In
+    }
+
     fn lists_partitions(&self) -> bool {
         matches!(self.column.kind, Kind::Partition(..)) && self.operator == Operator::In
     }
@@ -153,7 +157,10 @@ impl Search<'_> {
                 _ if is_reduced && condition.excludes_key() => {
                     clauses.exclusions += &format!(" AND t.{column} != ?{number}");
                 }
-                _ if is_reduced && condition.lists_partitions() => {
+                // Each partition is searched, or each key is looked up.
+                _ if is_reduced && condition.lists_partitions()
+                    || !is_reduced && condition.lists_keys() && clauses.sources.is_empty() =>
+                {
                     clauses.sources += &format!("{list} CROSS JOIN ");
                     clauses.conditions += &format!(" AND t.{column} = {element}");
                 }

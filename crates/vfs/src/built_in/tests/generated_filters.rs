@@ -52,6 +52,8 @@ const PLACES: [&str; 10] = [
      UPDATE keys SET own = own WHERE own = (SELECT min(own) FROM keys)",
 ];
 
+type KeyOfRow = fn(usize) -> String;
+
 struct Generator {
     seed: u64,
     /// The keys of the rows, as SQL.
@@ -75,7 +77,11 @@ impl Generator {
         columns.extend([("id", &*keys), ("id", &keys), ("distance", "0.1|0.7|1|2.3")]);
         let (column, values) = columns[self.below(columns.len())];
         let (other, _) = columns[self.below(columns.len())];
-        let forms = self.choose([COMPARISONS, COMPARISONS, COMPARISONS, OTHER_CONDITIONS]);
+        let forms = match column {
+            // Any other condition on the distance alone applies to the nearest rows.
+            "distance" => "C < V|C <= V|V < C|C >= V|C BETWEEN V AND V",
+            _ => self.choose([COMPARISONS, COMPARISONS, COMPARISONS, OTHER_CONDITIONS]),
+        };
         let words = self.choose(forms.split('|'));
         let words = words.split_inclusive(|letter: char| !letter.is_ascii_alphabetic());
         let mut condition = String::new();
@@ -132,7 +138,7 @@ fn search(
 
 #[test]
 fn a_search_returns_the_rows_of_a_scan_or_names_a_remedy() {
-    let tables: [(&str, fn(usize) -> String); 3] = [
+    let tables: [(&str, KeyOfRow); 3] = [
         ("integer", |row| row.to_string()),
         ("integer", |row| format!("{}", (row as i64 - 9) << 30)),
         ("text", |row| format!("'key {row}'")),

@@ -196,7 +196,12 @@ fn such_a_condition_is_found_wherever_the_search_is() {
         "SELECT * FROM temp.temporary",
         "INSERT INTO q VALUES (2, '[0]', 'b')",
         "; SELECT id FROM (SELECT * FROM v WHERE e MATCH '[0]' AND k = 2) WHERE flag",
-        "SELECT id FROM v WHERE e MATCH '[0]' AND k = 2 AND distance * 2 > 5",
+        "SELECT id FROM v WHERE e MATCH '[0]' AND k = 2 AND distance * 2 > n",
+        "SELECT v.id FROM v JOIN q USING (id) WHERE v.e MATCH '[0]' AND k = 2
+         AND EXISTS (SELECT 1 FROM q AS other WHERE other.name = at)",
+        "WITH c AS (SELECT id FROM v WHERE e MATCH '[0]' AND k = 2)
+         SELECT c.id FROM q LEFT JOIN c USING (id) WHERE q.id = 1",
+        "SELECT v.id FROM v JOIN q USING (id) WHERE v.e MATCH '[0]' AND k = 2 AND q.id = 1",
         "SELECT id FROM v WHERE e MATCH '[0]' AND flag ORDER BY distance LIMIT 2",
         "SELECT (SELECT n FROM v WHERE e MATCH '[0]' AND k = 1 AND id = q.id) FROM q",
         "DELETE FROM v WHERE e MATCH '[0]' AND k = 2 AND flag",
@@ -238,11 +243,33 @@ fn joins_and_filters_around_a_search_apply_to_its_result() {
     let setup = "CREATE TABLE d (id INTEGER PRIMARY KEY, flag, size);
         INSERT INTO d VALUES (1, 0, 3), (2, 1, 9), (3, 1, 3);
         CREATE INDEX sizes ON d (size);
+        CREATE TABLE tags (id INT, tag); INSERT INTO tags VALUES (2, 'a'), (3, 'b');
+        CREATE INDEX tagged ON tags (tag, id);
         CREATE VIEW unused AS SELECT id FROM v WHERE e MATCH '[0]' AND k = 2 AND flag";
     sqlite.execute_batch(setup).unwrap();
     for (sql, expected) in [
         ("SELECT abs(n) + flag AS unused FROM v WHERE NEAR", "4,0,4"),
         ("SELECT id FROM v WHERE NEAR AND distance > 1", "2,3,4"),
+        ("SELECT id FROM v WHERE NEAR AND 1 - distance > -1.5", "1,2"),
+        (
+            "SELECT id FROM v WHERE NEAR AND (random() IS NULL OR distance < 2)",
+            "1",
+        ),
+        (
+            "SELECT v.n FROM v JOIN d USING (id) WHERE NEAR
+             AND EXISTS (SELECT 1 FROM d AS other WHERE other.size = d.size AND other.id != 2)",
+            "3,-3",
+        ),
+        (
+            "SELECT d.id FROM v JOIN d ON d.id = v.id WHERE NEAR
+             AND EXISTS (SELECT 1 FROM tags WHERE tags.id = d.id)",
+            "2,3",
+        ),
+        (
+            "SELECT d.id FROM v JOIN d ON d.id = v.id WHERE NEAR
+             AND EXISTS (SELECT 1 FROM tags WHERE tags.id = d.id AND tag = 'a')",
+            "2",
+        ),
         ("SELECT n + 1 AS n FROM v WHERE NEAR AND n = 4", "5"),
         (
             "SELECT id FROM (SELECT * FROM v WHERE NEAR LIMIT 3) WHERE flag",
@@ -292,10 +319,6 @@ fn joins_and_filters_around_a_search_apply_to_its_result() {
             "3",
         ),
         ("SELECT d.id FROM d JOIN v ON size = n WHERE NEAR", "1,3"),
-        (
-            "SELECT v.id FROM v JOIN d USING (id) WHERE NEAR AND d.id = 2",
-            "2",
-        ),
         (
             "SELECT ifnull(c.id, 0) FROM (SELECT id FROM v WHERE e MATCH '[0]' AND k = 2) AS c
              RIGHT JOIN d USING (id)",
