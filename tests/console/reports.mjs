@@ -57,7 +57,8 @@ async function failedTransactionsAreReported(user) {
 
   // A savepoint undoes only what follows it, even if a released one had the same name.
   const inner = `SAVEPOINT a; ${SPEND}; RELEASE a`;
-  await cells(`BEGIN; ${SPEND}; SAVEPOINT "A"; ${SPEND}; ${inner}; ROLLBACK TO a; ${SPEND}; END`);
+  const undone = `SAVEPOINT "A"; ${SPEND}; ${inner}; ROLLBACK TO a`;
+  assert.doesNotMatch(await run(`BEGIN; ${SPEND}; ${undone}; ${SPEND}; END`), ROLLED_BACK);
   assert.deepEqual(await badges(user), ["rolled back", "rolled back"]);
   assert.equal(await balance(), 40);
 }
