@@ -73,9 +73,11 @@ impl<M: StateMachine> Batcher<M> {
             let is_free = key.as_ref().is_none_or(|key| claims.claim(key));
             // If the entries in flight filled the table, only this request would be rejected when
             // it is applied, and the rest of its batch would overtake it.
-            let limits = match taken.peek().is_some_and(|(_, next)| next.follows) {
-                true => self.state.key_limits.with_headroom(),
-                false => self.state.key_limits,
+            let next = taken.peek().map(|(_, next)| next);
+            let follower = next.filter(|next| next.follows);
+            let limits = match follower {
+                Some(_) => self.state.key_limits.with_headroom(),
+                None => self.state.key_limits,
             };
             let known = key
                 .as_ref()
@@ -93,6 +95,8 @@ impl<M: StateMachine> Batcher<M> {
                     return_request(client, keyed, &WriteError::Unbound);
                 }
                 _ if is_free => {
+                    // The same holds if they expired its key, so an old key ends its batch.
+                    rejected = follower.is_some_and(|next| self.may_be_overtaken(&keyed, next));
                     batch.push(((client, keyed.key), (keyed.request, keyed.cancellation)));
                 }
                 _ => {
@@ -102,5 +106,14 @@ impl<M: StateMachine> Batcher<M> {
             }
         }
         (batch, claims)
+    }
+
+    /// Returns whether `first` could be rejected for an expired key while `next` is executed.
+    fn may_be_overtaken(&self, first: &KeyedOf<M>, next: &KeyedOf<M>) -> bool {
+        let (Some(first), Some(next)) = (&first.key, &next.key) else {
+            return false;
+        };
+        let keys = self.state.keys.borrow();
+        keys.may_expire_before(self.state.key_limits, first, next)
     }
 }

@@ -263,3 +263,44 @@ async fn a_batch_keeps_its_order_if_a_write_in_flight_fills_the_table() {
         assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_keeps_its_order_if_a_write_in_flight_expires_its_first_key() {
+    let mut cluster = Cluster::unformed(0, Style::Statement, Settings::default(), 1).await;
+    (cluster.keys.table_bytes, cluster.keys.retention_entries) = (TABLE_BYTES, 0);
+    for id in 1..=3 {
+        cluster.start(id).await;
+    }
+    cluster.bootstrap(3).await;
+    cluster.network.set_latency(Duration::from_millis(10));
+    let leader = cluster.leader().await;
+
+    // At one of these ages, the single write moves the horizon past the first key.
+    let mut firsts = Vec::new();
+    for age in 0..12 {
+        for number in 0..12 {
+            let name = format!("fill{age}-{number}");
+            keyed(leader, &name, "fill").await.unwrap();
+        }
+        let index = LogIndex(leader.member.status().applied.unwrap().index.0 - age);
+        let write = |key| (ListRequest::Push("line".to_owned()), key);
+        let key = |name| IdempotencyKey::new(&format!("{name}{age}")).unwrap();
+        let writes = vec![
+            write(key("first").known_at(index)),
+            write(key("second").known_at(index).short_lived()),
+        ];
+        let batch = async {
+            sleep(Duration::from_millis(5)).await;
+            let member = &leader.member;
+            member.write_batch(writes, |_| true, 5 * SECOND).await
+        };
+        let name = format!("single{age}");
+        let (single, batch) = tokio::join!(keyed(leader, &name, "single"), batch);
+        single.unwrap();
+        assert!(batch[0].is_ok() || batch[1].is_err(), "{age}: {batch:?}");
+        assert!(age > 0 || batch[1].is_ok(), "a new key splits no batch");
+        firsts.push(batch[0].clone().err());
+    }
+    assert_eq!(firsts[0], None);
+    assert_eq!(firsts[11], Some(WriteError::KeyExpired));
+}

@@ -86,6 +86,14 @@ impl KeyLimits {
         table_bytes: GATEWAY_BYTES_MAX,
     };
 
+    /// Returns the limits of the table for `kind`, if these are the limits for client keys.
+    const fn of(self, kind: KeyKind) -> Self {
+        match kind {
+            KeyKind::Client => self,
+            KeyKind::Gateway => Self::GATEWAY,
+        }
+    }
+
     /// Returns the size from which a table rejects new keys.
     pub(crate) const fn full_bytes(self) -> u64 {
         self.table_bytes.saturating_mul(FULL_FACTOR)

@@ -142,6 +142,13 @@ impl Keys {
             Decision::Execute | Decision::SameAs(_) => None,
         }
     }
+
+    /// Returns whether the entries in flight could expire `key` and leave `next` valid.
+    pub(crate) fn may_expire_before(&self, limits: KeyLimits, key: &Key, next: &Key) -> bool {
+        let expire_together = key.kind == next.kind && key.known == next.known;
+        let limits = limits.of(key.kind);
+        !expire_together && self.table(key.kind).is_near_horizon(key.known, limits)
+    }
 }
 
 fn refused(error: WriteError) -> Decision {
@@ -166,10 +173,7 @@ fn foreign(key: &Key) -> WriteError {
 }
 
 fn look_up(keys: &Keys, limits: KeyLimits, key: &Key) -> Decision {
-    let (table, limits) = match key.kind {
-        KeyKind::Client => (&keys.clients, limits),
-        KeyKind::Gateway => (&keys.gateways, KeyLimits::GATEWAY),
-    };
+    let (table, limits) = (keys.table(key.kind), limits.of(key.kind));
     match table.get(&key.name) {
         Some(record) if record.digest != key.digest => refused(WriteError::KeyReused),
         Some(record) => Decision::Known(record),

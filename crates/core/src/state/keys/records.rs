@@ -64,6 +64,21 @@ impl Records {
         decode(self.rest_of_block(position)).0
     }
 
+    /// Returns the record that the middle byte of the queue belongs to.
+    pub(super) fn middle(&self) -> Option<Record> {
+        let middle = self.start.midpoint(self.end);
+        let block_start = self.full.range(..=middle).next_back();
+        let mut position = block_start.map_or(self.start, |(end, _)| *end);
+        while position < self.end {
+            let (record, length) = decode(self.rest_of_block(position));
+            position += length as u64;
+            if position > middle {
+                return Some(record);
+            }
+        }
+        None
+    }
+
     /// Removes and returns the oldest record, if there is one and it `is_due`.
     pub(super) fn pop_if(&mut self, is_due: impl FnOnce(&Record) -> bool) -> Option<Record> {
         if self.start == self.end {

@@ -90,6 +90,13 @@ impl Table {
         self.bytes >= limits.full_bytes()
     }
 
+    /// Returns whether the horizon passes `known` if the older half of the records is evicted. A
+    /// table that is less than half full is not about to evict any.
+    pub(super) fn is_near_horizon(&self, known: LogIndex, limits: KeyLimits) -> bool {
+        let is_later = |record: Record| record.at.index >= known;
+        self.bytes >= limits.table_bytes / 2 && self.records.middle().is_some_and(is_later)
+    }
+
     /// Evicts the oldest records while the table exceeds its size limit, except for records from
     /// the last `retention_entries` entries.
     pub(crate) fn expire(&mut self, now: LogIndex, limits: KeyLimits) {

@@ -365,3 +365,29 @@ fn large_table_keeps_its_newest_keys_through_encoding() {
         assert_eq!(decoded.find(&key(number)), expected);
     }
 }
+
+#[test]
+fn key_is_near_the_horizon_if_it_precedes_the_newer_half_of_a_crowded_table() {
+    let limits = KeyLimits {
+        retention_entries: 0,
+        table_bytes: 40_000,
+    };
+    let mut keys = Keys::default();
+    // The records have one size and fill several blocks.
+    for index in 1000..2000 {
+        let (number, known, digest) = (index, 0, 0);
+        let key = item(Request {
+            number,
+            known,
+            digest,
+        });
+        keys.record(&key.key.unwrap(), id(index), None);
+        keys.expire(LogIndex(index), limits);
+
+        let table = &keys.clients;
+        let middle = table.oldest().unwrap().0 + table.len() / 2;
+        let is_crowded = table.bytes() >= 20_000;
+        assert_eq!(table.is_near_horizon(LogIndex(middle), limits), is_crowded);
+        assert!(!table.is_near_horizon(LogIndex(middle + 1), limits));
+    }
+}
