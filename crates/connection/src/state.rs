@@ -116,18 +116,6 @@ impl State {
         self
     }
 
-    /// Returns whether a release that predates version 6 of the execution rules can resume this
-    /// state. Such a release ignores unknown fields, and would return wrong results without them.
-    #[must_use]
-    pub fn is_backward_compatible(&self) -> bool {
-        let is_extended = |open: &Transaction| open.waits || open.temporary;
-        !(self.transaction.as_ref().is_some_and(is_extended)
-            || self.pragmas.query_only
-            || self.pragmas.defer_foreign_keys
-            || self.temp_tables_lost
-            || !self.temp_tables.is_empty())
-    }
-
     /// Returns the value of `PRAGMA foreign_keys` for the client.
     pub(crate) fn read_foreign_keys(&mut self) -> Option<bool> {
         self.saw_default_keys |= self.drop_keeps_rows && self.foreign_keys == Some(true);

@@ -218,24 +218,6 @@ async fn the_function_of_a_connection_pragma_never_returns_another_value() {
 }
 
 #[tokio::test]
-async fn earlier_releases_resume_only_a_state_that_they_understand() {
-    for (sql, expected) in [
-        (
-            "PRAGMA foreign_keys = ON; BEGIN; DELETE FROM t; COMMIT",
-            true,
-        ),
-        ("BEGIN", false),
-        ("PRAGMA query_only = ON", false),
-        ("PRAGMA defer_foreign_keys = ON", false),
-        ("CREATE TEMP TABLE own (a)", false),
-    ] {
-        let mut client = Client::new().await;
-        client.calls(sql).await;
-        assert_eq!(client.state().is_backward_compatible(), expected, "{sql}");
-    }
-}
-
-#[tokio::test]
 async fn counters_survive_saving_and_become_unknown_with_a_lost_reply() {
     let report = sqlrep_sql::Rows {
         values: vec![[41, 1, 3].map(Value::Integer).into()],

@@ -174,12 +174,6 @@ pub trait Transport: Send + Sync {
         None
     }
 
-    /// Returns false if `node` has announced a release that doesn't support read leases.
-    #[doc(hidden)]
-    fn supports_leases(&self, _node: NodeId) -> bool {
-        true
-    }
-
     /// Returns the preference for being the leader that `node` has announced.
     #[doc(hidden)]
     fn leader_priority(&self, _node: NodeId) -> i32 {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
 use sqlrep_pages_wire::directory::{self, OpenMode};
 use sqlrep_pages_wire::opening::Opening;
-use sqlrep_pages_wire::work::{LARGE_COMMIT_BYTES, REPORT_INTERVAL, STATUS_LINE, Work};
+use sqlrep_pages_wire::work::{LARGE_COMMIT_BYTES, REPORT_INTERVAL, Work};
 use sqlrep_pages_wire::{
     FailureKind, Hello, Level, Marker, Message, Pages, Request, Response, State, Welcome,
 };
@@ -115,8 +115,6 @@ pub(crate) struct Client {
     is_in_transaction: bool,
     /// Whether the link waits for the writer, and so can't be used for anything else.
     is_queued: bool,
-    /// Whether the node of the last link knows [`AnyRequest::BeginWriting`].
-    knows_chains: bool,
     /// When the transaction obtained the writer, or last reported its work.
     reported: Instant,
     /// The base on which the node has said that nothing can commit, and its explanation.
@@ -140,7 +138,6 @@ impl Client {
             link: None,
             is_in_transaction: false,
             is_queued: false,
-            knows_chains: false,
             reported: Instant::now(),
             lost: None,
         }
@@ -214,13 +211,7 @@ impl Client {
             wait_ms: u32::try_from(self.marker.wait.as_millis()).unwrap_or(u32::MAX),
             wants_slot,
         };
-        let mut response = self.introduce(&Opening::Hello(hello.clone(), self.generation), limit);
-        // The node may run an earlier release.
-        self.knows_chains =
-            !matches!(&response, Ok(Response::Failed(it)) if it.kind == FailureKind::Incompatible);
-        if self.generation.is_none() && !self.knows_chains {
-            response = self.introduce(&Opening::Earlier(hello), limit);
-        }
+        let response = self.introduce(&Opening::Hello(hello, self.generation), limit);
         let (welcome, mut link) = match (response, self.link.take()) {
             (Ok(Response::Welcome(welcome)), Some(link)) => (welcome, link),
             (response, _) => return Err(self.failure(response)),
@@ -406,7 +397,6 @@ impl Client {
         let since = self.database.with(|database| database.cache.state());
         match is_writer {
             false => self.send(&Request::Begin { level, since })?,
-            true if !self.knows_chains => return Err(Error::Outdated),
             true => self.send_other(&AnyRequest::BeginWriting { level, since })?,
         }
         let (pinned, undecided) = match self.with_link(|link| link.receive(limit))? {
@@ -600,12 +590,9 @@ impl Client {
         }
     }
 
-    /// Sends a report on the current link. A node of an earlier release counts as agreeing.
+    /// Sends a report on the current link.
     fn report(&mut self, work: Work, limit: Instant) -> Result<Response> {
         self.with_link(|link| {
-            if !link.is_announced(STATUS_LINE, limit)? {
-                return Ok(Response::Granted);
-            }
             link.send_other(&AnyRequest::Work(work))?;
             link.receive(limit)
         })

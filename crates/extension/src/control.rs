@@ -9,7 +9,7 @@ use std::path::Path;
 
 use sqlrep_pages_wire::opening::{Application, OPENED, Opening};
 use sqlrep_pages_wire::singleton::{Reply, Request};
-use sqlrep_pages_wire::{FailureKind, Marker, Response, commit_time};
+use sqlrep_pages_wire::{Marker, Response, commit_time};
 
 use crate::client::{Backoff, Client, soon};
 use crate::directory;
@@ -18,12 +18,6 @@ use crate::error::{Error, Result};
 /// Makes one attempt at the request of a singleton's supervisor. A failure becomes the error.
 pub fn supervise(marker: Marker, request: Request) -> Result<Reply> {
     match Client::new(marker, 0).call_once(&Opening::Supervise(request))? {
-        Reply::Failed(failure) if failure.kind == FailureKind::Incompatible => {
-            Err(Error::Rejected(
-                "the node runs an earlier release, which has no singletons; upgrade it first"
-                    .into(),
-            ))
-        }
         Reply::Failed(failure) => Err(failure.into()),
         reply => Ok(reply),
     }
@@ -48,10 +42,10 @@ pub fn check_served(marker: Marker) -> Result<()> {
     }
 }
 
-/// Makes one attempt at a request that a node of an earlier release doesn't need.
+/// Makes one attempt at a request whose response has no content.
 pub fn notify(marker: Marker, request: &Opening) -> Result<()> {
     match Client::new(marker, 0).call_once(request)? {
-        Response::Failed(it) if it.kind != FailureKind::Incompatible => Err(it.into()),
+        Response::Failed(failure) => Err(failure.into()),
         _ => Ok(()),
     }
 }

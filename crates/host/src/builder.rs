@@ -211,7 +211,6 @@ impl Builder {
         };
         let member = alarm.watch(Box::pin(Member::start(parts))).await;
         let member = member.map_err(|error| duties::explain_start_failure(&log, error))?;
-        key_expiry::check_releases(&member, &tcp);
 
         let mut tasks = JoinSet::new();
         let cluster = ClusterWatch::new(member.membership(), Some(tcp.clone()));
@@ -289,7 +288,8 @@ impl Builder {
                 .capabilities
                 .encode(concat!("v", env!("CARGO_PKG_VERSION")), None),
         };
-        let (sockets, cluster) = (self.sockets.clone(), (identity.cluster, None));
+        let cluster = (identity.cluster, Some(Box::new(duties::check_release) as _));
+        let sockets = self.sockets.clone();
         TcpTransport::in_cluster(sockets, listener, own, cluster, Options::default())
     }
 

@@ -1,21 +1,13 @@
 //! The cluster setting `key_expiry_by_age`, which every kind of state machine has.
-//!
-//! Hosts of release 0.1.6 can't apply an expiry. The setting is therefore turned on only after all
-//! members have announced support, and while it is on, the handshake rejects the others.
 
 use crate::host::WAIT_MAX;
 use crate::{Host, HostError};
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use sqlrep_core::{Member, NodeId, PeerService, StateMachine};
-use sqlrep_transport_tcp::{Capabilities, TcpTransport};
-use std::time::Duration;
+use sqlrep_core::{NodeId, PeerService, StateMachine};
 
 const NAME: &str = "key_expiry_by_age";
-
-/// Timeout for contacting a member in order to learn its release.
-const CONTACT_MAX: Duration = Duration::from_secs(2);
 
 /// Decodes the cluster settings, which are a JSON object.
 pub(crate) fn decode(settings: &[u8]) -> Result<Map<String, Value>, HostError> {
@@ -58,21 +50,6 @@ impl PeerService for Service {
     }
 }
 
-/// Makes the handshake reject the releases that lack the setting, while it is on.
-pub(crate) fn check_releases<M: StateMachine>(member: &Member<M>, tcp: &TcpTransport) {
-    let cluster = member.membership();
-    tcp.set_release_check(move |release| check_release(release, &cluster.borrow().settings));
-}
-
-fn check_release(release: &str, settings: &[u8]) -> Result<(), String> {
-    if Capabilities::decode(release).key_expiry || !is_on(settings) {
-        return Ok(());
-    }
-    Err(format!(
-        "the cluster setting {NAME} is on, which that release doesn't support; upgrade the node"
-    ))
-}
-
 /// Idempotency keys.
 impl<M: StateMachine> Host<M> {
     /// Changes the cluster setting `key_expiry_by_age`, which is on in a new cluster. In a cluster
@@ -85,43 +62,14 @@ impl<M: StateMachine> Host<M> {
     ///
     /// # Errors
     ///
-    /// Fails if another change comes first, or if there is no majority. Turning the setting on also
-    /// fails if a member runs an earlier release, or is unreachable and might run one.
+    /// Fails if another change comes first, or if there is no majority.
     pub async fn set_key_expiry_by_age(&self, on: bool) -> Result<(), HostError> {
         let from = self.settings().await?;
         if is_on(&from) == on {
             return Ok(());
         }
-        if on {
-            self.check_members_support_expiry().await?;
-        }
         let to = switched(&from, on)?.into();
         Ok(self.member.change_settings(from, to, WAIT_MAX).await?)
-    }
-
-    async fn check_members_support_expiry(&self) -> Result<(), HostError> {
-        let status = self.member.status();
-        for (node, member) in &status.members {
-            if *node == status.node {
-                continue;
-            }
-            // Followers don't normally connect to each other, so the last handshake may be old.
-            let contact = self.member.call_peer(*node, Bytes::new(), CONTACT_MAX);
-            if let Err(error) = contact.await {
-                tracing::debug!(%node, %error, "failed to contact a member to learn its release");
-            }
-            let problem = match self.tcp.capabilities_of(*node) {
-                Some(peer) if peer.key_expiry => continue,
-                Some(_) => "runs an earlier release; upgrade it first",
-                None => "is unreachable, and its release is unknown; start or remove it first",
-            };
-            return Err(HostError::Invalid(format!(
-                "{NAME} can't be turned on until all nodes run this release: the node at {} \
-                 {problem}",
-                member.peer.raft
-            )));
-        }
-        Ok(())
     }
 }
 
@@ -142,15 +90,5 @@ mod tests {
     fn other_settings_keep_their_order() {
         let among_others = switched(br#"{"z":1,"a":2}"#, true).unwrap();
         assert_eq!(among_others, r#"{"z":1,"a":2,"key_expiry_by_age":true}"#);
-    }
-
-    #[test]
-    fn the_setting_keeps_out_the_releases_that_lack_it() {
-        for settings in ["", "{}"] {
-            assert_eq!(check_release("v0.1.6", settings.as_bytes()), Ok(()));
-        }
-        let why = check_release("v0.1.6+rules.9", ON.as_bytes()).unwrap_err();
-        assert!(why.contains(NAME), "{why}");
-        assert_eq!(check_release("v0.1.7+expiry", ON.as_bytes()), Ok(()));
     }
 }

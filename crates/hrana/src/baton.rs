@@ -4,8 +4,8 @@
 //! A client that tampers with a baton affects only its own stream, because permissions are checked
 //! on every request.
 //!
-//! A baton is [`BatonState`] as a JSON object, in URL-safe base64 without padding. Unknown members
-//! are ignored, and absent members have their defaults.
+//! A baton is `2.`, followed by [`BatonState`] as a JSON object in URL-safe base64 without padding.
+//! Unknown members are ignored, and absent members have their defaults.
 
 use crate::{HranaError, Limits};
 use base64::Engine;
@@ -15,8 +15,7 @@ use sqlrep_connection::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The prefix of a baton that earlier releases must not resume. It is not valid base64, so they
-/// reject the baton.
+/// The prefix of every new baton. Release 0.1.7 omits it from the batons of simple states.
 const VERSION_2: &str = "2.";
 
 /// The state of a stream between two requests.
@@ -113,10 +112,7 @@ impl BatonState {
     pub(crate) fn baton(&self) -> String {
         let json =
             serde_json::to_vec(self).expect("the stream state contains only numbers and strings");
-        let mut baton = match self.connection.is_backward_compatible() {
-            true => String::new(),
-            false => VERSION_2.to_owned(),
-        };
+        let mut baton = VERSION_2.to_owned();
         URL_SAFE_NO_PAD.encode_string(json, &mut baton);
         baton
     }
@@ -153,7 +149,8 @@ mod tests {
 
     #[test]
     fn released_baton_keeps_its_encoding() {
-        assert_eq!(full().baton(), URL_SAFE_NO_PAD.encode(RELEASED));
+        let encoded = URL_SAFE_NO_PAD.encode(RELEASED);
+        assert_eq!(full().baton(), format!("2.{encoded}"));
         assert_eq!(full().texts.get(-1), Some("SELECT 'é\0'"));
     }
 

@@ -1,7 +1,7 @@
 //! A state machine that dispatches to the cluster's replication mode, which is selected when the
 //! data directory is opened. Higher layers use only this type.
 
-use crate::settings::{NAMED_RULES, SharedSettings, StoredSettings};
+use crate::settings::{SharedSettings, StoredSettings};
 use crate::{Mode, NodeError};
 use bytes::Bytes;
 use sqlrep_core::{
@@ -125,7 +125,7 @@ impl Databases<Self> for Machine {
         }
         let replica = Arc::new(self.replica().for_named(store));
         let kind = match &self.kind {
-            Kind::Statement(it) => Kind::Statement(it.for_named(replica, NAMED_RULES)?),
+            Kind::Statement(it) => Kind::Statement(it.for_named(replica)?),
             Kind::Page(it) => Kind::Page(it.for_named(replica)?),
         };
         let machine = Arc::new(Self {

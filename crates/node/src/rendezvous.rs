@@ -55,25 +55,22 @@ pub fn origin(sighting: &Sighting) -> Option<&str> {
     Capabilities::decode_origin(&sighting.release)
 }
 
+/// The features that every node has. Release 0.1.7 rejects or degrades a peer that omits them.
+const FEATURES: &str = "+loads+vouchers+leases+singletons+users+chains+standbys";
+
 /// Returns the release string that this node announces in the handshake.
 pub(crate) fn release(options: &NodeOptions) -> String {
     let mut own = Capabilities::default();
     own.initial_data = options.has_initial_data;
     own.extensions = !options.extensions.is_empty();
-    own.loads = true;
-    own.vouchers = true;
-    own.leases = true;
-    own.singletons = true;
-    own.users = true;
-    own.chains = true;
-    own.standbys = true;
     own.key_ages = true;
     own.retention = true;
     own.retention_ms = options.own_retention().map(|retention| retention.0);
     own.leader_priority = options.leader_priority;
     own.sql_memory_bytes = Some(options.sql_memory_bytes_max);
     own.rules = Some(options.rules_max.number());
-    own.encode(crate::RELEASE, options.origin.as_deref())
+    let version = format!("{}{FEATURES}", crate::RELEASE);
+    own.encode(&version, options.origin.as_deref())
 }
 
 /// Binds the Raft address on the configured network, with TLS if that is configured.

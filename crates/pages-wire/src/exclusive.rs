@@ -14,7 +14,8 @@
 //!   repeats the request, because it isn't notified of a loss.
 //! - Written pages are discarded.
 //!
-//! A client first looks for [`STATUS_LINE`] in the node's status, as for [reports](crate::work).
+//! A node of release 0.1.7 closes the connection at this request, so a client first looks for
+//! [`STATUS_LINE`] in the node's status.
 
 /// The line of [`Response::Status`](crate::Response::Status) with which a node announces the
 /// request.

@@ -1,8 +1,8 @@
 //! The messages for *direct reads*, in which a client reads a page from the node's database file
 //! and compares it with its hash. `docs/internals/decisions/0012-direct-reads.md` has the design.
 //!
-//! As for [reports of work](crate::work), a client first looks for [`STATUS_LINE`] in the node's
-//! status, on the same connection.
+//! Not every socket offers them, so a client first looks for [`STATUS_LINE`] in the node's status,
+//! on the same connection.
 
 use crate::State;
 

@@ -1,15 +1,14 @@
-//! The first message on the socket of a mount. Nodes before release 0.1.5 know only
-//! [`Opening::Earlier`], and respond to the others with
-//! [`FailureKind::Incompatible`](crate::FailureKind::Incompatible).
+//! The first message on the socket of a mount.
 
 use crate::{Hello, singleton};
 
 /// The first message of a connection. Only a greeting leaves the connection open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// [`Request::Hello`](crate::Request::Hello), from a client that doesn't know generations.
+    /// [`Request::Hello`](crate::Request::Hello), from a library before release 0.1.5. A node
+    /// rejects it.
     Earlier(Hello),
-    /// The same, with the generation of a singleton that each commit must still have.
+    /// A greeting, with the generation of a singleton that each commit must still have.
     Hello(Hello, Option<u64>),
     /// The response is a [`singleton::Reply`].
     Supervise(singleton::Request),

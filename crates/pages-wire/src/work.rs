@@ -1,9 +1,5 @@
 //! The requests of long and large transactions.
 //!
-//! A node closes a connection at a request that it doesn't know, and the transaction would lose the
-//! writer. So a client first looks for [`STATUS_LINE`] in the node's status, on the same
-//! connection. Unlike a new greeting, that costs short transactions nothing on any release.
-//!
 //! A client that has the writer reports at most once a second that it is accessing pages. It does
 //! so from within SQLite's own calls, so an idle or frozen client reports nothing. The node then
 //! postpones the time limit, or responds that another commit has outdated the transaction.
@@ -12,7 +8,8 @@ use std::time::Duration;
 
 use crate::State;
 
-/// The line of [`Response::Status`](crate::Response::Status) with which a node announces [`Work`].
+/// The line of [`Response::Status`](crate::Response::Status) without which a library of release
+/// 0.1.7 reports no [`Work`].
 pub const STATUS_LINE: &str = "work_reports: accepted";
 
 /// Minimum time between the grant of the writer and [`Work::Continues`], and between two of those.

@@ -15,19 +15,11 @@ use sqlrep_core::{Epoch, Sealed, Step, WriteError};
 use sqlrep_env::UnixMillis;
 use sqlrep_replica::messages::request_bytes;
 use sqlrep_replica::{Replica, leader_stamp};
-use sqlrep_sql::{Reply, Request, Rules, SqlSettings, Statement};
+use sqlrep_sql::{Reply, Request, Rules, SqlSettings};
 use std::sync::Arc;
 
-/// Returns the latest rules that all members support, or `None` if a member may be running the
-/// first release.
-pub(crate) type RulesProvider = Arc<dyn Fn() -> Option<Rules> + Send + Sync>;
-
-/// Whether `request` might crash a node of the first release, which treats EXPLAIN RELEASE as
-/// RELEASE.
-fn may_crash_first_release(request: &Request) -> bool {
-    let explains = |statement: &Statement| statement.sql.to_ascii_uppercase().contains("EXPLAIN");
-    request.transaction && request.statements.iter().any(explains)
-}
+/// Returns the latest rules that all members support.
+pub(crate) type RulesProvider = Arc<dyn Fn() -> Rules + Send + Sync>;
 
 /// The batching state for one term of leadership.
 pub struct StatementEpoch {
@@ -86,30 +78,21 @@ impl StatementEpoch {
         }
     }
 
-    /// Adopts newer rules once all members support them. Until then, rejects requests that a member
-    /// running the first release would execute differently. Does nothing once the latest rules are
-    /// in use.
+    /// Adopts newer rules once all members support them. Until then, rejects the requests that need
+    /// those rules.
     fn check_rules(&mut self, request: &Request) -> Result<(), WriteError> {
         if self.rules == Rules::default() {
             return Ok(());
         }
-        // An earlier release would apply the entry with shared transactions, and would diverge.
-        if self.replica.is_change_feed_on() {
-            self.rules = self.rules.max(Rules::V7);
+        self.rules = self.rules.max((self.rules_provider)());
+        let needed = request.oldest_rules(&self.settings);
+        if needed <= self.rules {
+            return Ok(());
         }
-        let known = (self.rules_provider)();
-        self.rules = self.rules.max(known.unwrap_or(Rules::V1));
-        let what = if known.is_none() && self.rules == Rules::V1 && may_crash_first_release(request)
-        {
-            "EXPLAIN can't be part of a transaction"
-        } else {
-            match request.oldest_rules(&self.settings) {
-                oldest if oldest <= self.rules => return Ok(()),
-                Rules::V9 => "DROP TABLE can't keep the rows that refer to the table",
-                _ => "a request can't change foreign key enforcement or contain BEGIN and COMMIT",
-            }
-        };
-        let what = format!("{what} until all nodes run this release");
+        let what = format!(
+            "the request needs version {} of the execution rules, which a member lacks",
+            needed.number()
+        );
         Err(WriteError::Unsupported { what })
     }
 

@@ -68,7 +68,7 @@ impl StatementMachine {
             settings: Lock::new(Arc::new(settings)),
             apply,
             mismatches: AtomicU64::new(0),
-            rules_provider: Lock::new(Arc::new(|| Some(Rules::default()))),
+            rules_provider: Lock::new(Arc::new(Rules::default)),
             batch_cache: Arc::default(),
             entry_filter: OnceLock::new(),
             engine,
@@ -78,27 +78,18 @@ impl StatementMachine {
     }
 
     /// Opens the state machine of a named database, with this one's settings and entry filter.
-    /// `rules` are those that every member of a cluster with named databases supports.
     ///
     /// # Errors
     ///
     /// Fails on metadata from an incompatible release.
     #[doc(hidden)]
-    pub fn for_named(
-        self: &Arc<Self>,
-        replica: Arc<Replica>,
-        rules: Rules,
-    ) -> Result<Arc<Self>, StatementError> {
+    pub fn for_named(self: &Arc<Self>, replica: Arc<Replica>) -> Result<Arc<Self>, StatementError> {
         let metadata = ModeMetadata::decode(&replica.mode_metadata())?;
         let settings = self.settings.lock().clone();
         let root = self.clone();
         let common = move || {
             let provider = root.rules_provider().clone();
-            // While a member is down, its release may be unknown. The rules under which the default
-            // database has run are still supported by all members.
-            let metadata = ModeMetadata::decode(&root.replica.mode_metadata());
-            let in_use = metadata.map_or(rules, |metadata| metadata.rules.max(rules));
-            provider().max(Some(in_use))
+            provider()
         };
         Ok(Arc::new(Self {
             apply: Lock::new(Apply::begin(replica.clone(), (*settings).clone(), metadata)),
@@ -117,13 +108,7 @@ impl StatementMachine {
     /// Sets a callback that returns the latest rules that every member supports. This node proposes
     /// no entry under newer rules, unless the log already contains such an entry. By default, the
     /// latest rules are used.
-    ///
-    /// The callback returns `None` if a member may be running the first release. Requests that
-    /// could crash that release are then rejected.
-    pub fn set_rules_provider(
-        &self,
-        rules_provider: impl Fn() -> Option<Rules> + Send + Sync + 'static,
-    ) {
+    pub fn set_rules_provider(&self, rules_provider: impl Fn() -> Rules + Send + Sync + 'static) {
         *self.rules_provider() = Arc::new(rules_provider);
     }
 

@@ -1,6 +1,6 @@
 //! The capabilities that a node announces in the handshake, as suffixes of its release string.
 
-/// What a node supports, and how it was started. The default describes the first release.
+/// What a node supports, and how it was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -9,26 +9,7 @@ pub struct Capabilities {
     pub initial_data: bool,
     /// Whether the node has loadable extensions.
     pub extensions: bool,
-    /// Whether the node can apply entries that load a database or change a setting.
-    pub loads: bool,
-    /// Whether the node accepts a voucher, instead of closing the connection.
-    pub vouchers: bool,
-    /// Whether the node grants read leases, and keeps the promises that they need.
-    pub leases: bool,
-    /// Whether the node keeps the records of singletons, and fences their commits.
-    #[doc(hidden)]
-    pub singletons: bool,
-    /// Whether the node supports replicated users, and compares its secrets with other nodes.
-    #[doc(hidden)]
-    pub users: bool,
-    /// Whether the node, as the leader, accepts chains of commits.
-    #[doc(hidden)]
-    pub chains: bool,
-    /// Whether the node serves the watches of supervisors, and takes the writer from a singleton's
-    /// former instance.
-    #[doc(hidden)]
-    pub standbys: bool,
-    /// Whether a host can apply the expiry of idempotency keys. A node announces that with `rules`.
+    /// Whether a host runs release 0.1.7 or later. A node announces that with `rules`.
     #[doc(hidden)]
     pub key_expiry: bool,
     /// Whether the node tells a restarted member the ages of the idempotency keys.
@@ -64,13 +45,6 @@ impl Capabilities {
         Self {
             initial_data: find("seed").is_some(),
             extensions: find("extensions").is_some(),
-            loads: find("loads").is_some(),
-            vouchers: find("vouchers").is_some(),
-            leases: find("leases").is_some(),
-            singletons: find("singletons").is_some(),
-            users: find("users").is_some(),
-            chains: find("chains").is_some(),
-            standbys: find("standbys").is_some(),
             key_expiry: find("expiry").is_some(),
             key_ages: find("ages").is_some(),
             retention: find("keep").is_some(),
@@ -106,13 +80,6 @@ impl Capabilities {
             origin.map(|label| format!("+origin.{label}")),
             self.initial_data.then(|| "+seed".to_owned()),
             self.extensions.then(|| "+extensions".to_owned()),
-            self.loads.then(|| "+loads".to_owned()),
-            self.vouchers.then(|| "+vouchers".to_owned()),
-            self.leases.then(|| "+leases".to_owned()),
-            self.singletons.then(|| "+singletons".to_owned()),
-            self.users.then(|| "+users".to_owned()),
-            self.chains.then(|| "+chains".to_owned()),
-            self.standbys.then(|| "+standbys".to_owned()),
             self.key_expiry.then(|| "+expiry".to_owned()),
             self.key_ages.then(|| "+ages".to_owned()),
             self.retention.then(|| match self.retention_ms {
@@ -122,7 +89,6 @@ impl Capabilities {
             (self.leader_priority != 0).then(|| format!("+priority.{}", self.leader_priority)),
             self.sql_memory_bytes
                 .map(|bytes| format!("+memory.{bytes}")),
-            // Earlier releases parse everything after `+rules.` as a number, so it must come last.
             self.rules.map(|number| format!("+rules.{number}")),
         ];
         parts.into_iter().flatten().collect()
@@ -138,13 +104,6 @@ mod tests {
         let all = Capabilities {
             initial_data: true,
             extensions: true,
-            loads: true,
-            vouchers: true,
-            leases: true,
-            singletons: false,
-            users: false,
-            chains: false,
-            standbys: false,
             key_expiry: false,
             key_ages: false,
             retention: false,
@@ -153,8 +112,7 @@ mod tests {
             sql_memory_bytes: Some(32),
             rules: Some(8),
         };
-        let text =
-            "v1+origin.a1+seed+extensions+loads+vouchers+leases+priority.-2+memory.32+rules.8";
+        let text = "v1+origin.a1+seed+extensions+priority.-2+memory.32+rules.8";
         assert_eq!(all.encode("v1", Some("a1")), text);
         assert_eq!(Capabilities::decode(text), all);
         assert_eq!(Capabilities::decode_origin(text), Some("a1"));
@@ -162,15 +120,11 @@ mod tests {
             "v1",
             "v1+seed",
             "v1+extensions",
-            "v1+singletons",
-            "v1+users",
-            "v1+chains",
-            "v1+standbys",
             "v1+expiry",
             "v1+ages",
             "v1+keep",
             "v1+keep.0",
-            "v1+loads+rules.4",
+            "v1+seed+rules.4",
         ] {
             assert_eq!(Capabilities::decode(text).encode("v1", None), text);
         }

@@ -28,7 +28,7 @@ const FOUNDERS_MAX: usize = 64;
 /// Number of recorded origins at which those of non-members are dropped.
 const ORIGINS_MAX: usize = 1024;
 
-/// See [`TcpTransport::set_release_check`](crate::TcpTransport::set_release_check).
+/// See [`TcpTransport::in_cluster`](crate::TcpTransport::in_cluster).
 pub(crate) type ReleaseCheck = Box<dyn Fn(&str) -> Result<(), String> + Send>;
 
 /// This node's identity, cluster membership and links.
@@ -64,7 +64,7 @@ impl TransportState {
     }
 
     fn check_release(&self, us: &NodeInfo, other: &NodeInfo) -> Result<(), String> {
-        let Some(check) = self.release_check.as_ref().filter(|_| us.cluster.0 != 0) else {
+        let Some(check) = &self.release_check else {
             return Ok(());
         };
         check(&other.release).map_err(|why| {

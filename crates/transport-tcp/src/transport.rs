@@ -55,8 +55,9 @@ impl TcpTransport {
         Self::in_cluster(sockets, listener, identity, (ClusterId(0), None), options)
     }
 
-    /// Like [`with_sockets`](Self::with_sockets), but even the first caller sees `cluster` and
-    /// must pass `release_check`.
+    /// Like [`with_sockets`](Self::with_sockets), but even the first caller sees `cluster`. The
+    /// release of the other node must pass `release_check` in every handshake, and its error
+    /// becomes part of the message that both nodes report.
     #[doc(hidden)]
     #[must_use]
     pub fn in_cluster(
@@ -117,12 +118,6 @@ impl TcpTransport {
         }
         state.node_info.cluster = cluster;
         state.members = members;
-    }
-
-    /// Sets a check that the release of the other node must pass in each later handshake, once this
-    /// node belongs to a cluster. Its error becomes part of the message that both nodes report.
-    pub fn set_release_check(&self, check: impl Fn(&str) -> Result<(), String> + Send + 'static) {
-        self.shared.state().release_check = Some(Box::new(check));
     }
 
     /// Returns the release that `node` reported in its latest handshake with this node, or `None`
@@ -242,17 +237,12 @@ impl Transport for TcpTransport {
         self.shared.state().origins.remove(&node)
     }
 
-    fn supports_leases(&self, node: NodeId) -> bool {
-        self.capabilities_of(node).is_none_or(|peer| peer.leases)
-    }
-
     fn leader_priority(&self, node: NodeId) -> i32 {
         (self.capabilities_of(node)).map_or(0, |peer| peer.leader_priority)
     }
 
     fn newest_rules(&self, node: NodeId) -> Option<u8> {
-        // The first release announces no rules.
-        Some(self.capabilities_of(node)?.rules.unwrap_or(1))
+        self.capabilities_of(node)?.rules
     }
 
     fn reports_key_ages(&self, node: NodeId) -> bool {

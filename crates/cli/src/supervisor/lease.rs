@@ -80,7 +80,6 @@ pub(super) struct View {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Active {
-    /// It is 0 for another's instance if the node or the leader runs release 0.1.5.
     pub(super) generation: u64,
     pub(super) is_here: bool,
     pub(super) address: Option<SocketAddr>,
@@ -163,13 +162,8 @@ impl Lease {
     pub(super) async fn node_address(&self) -> Result<String, String> {
         loop {
             let error = match self.caller.ask(Action::Locate).await {
-                Ok(Some(Reply::Located(address))) => return Ok(address),
-                Ok(Some(other)) => unexpected(&other),
-                Ok(None) => Error::Rejected(
-                    "the node runs an earlier release, which can't register the program's \
-                     address; upgrade it first"
-                        .to_owned(),
-                ),
+                Ok(Reply::Located(address)) => return Ok(address),
+                Ok(other) => unexpected(&other),
                 Err(error) => error,
             };
             self.pause_after(error).await?;
@@ -253,9 +247,8 @@ impl Lease {
         }
     }
 
-    /// Stands by until it is this supervisor's turn. Returns false at once if the node or the
-    /// leader runs release 0.1.5, which has no turns.
-    async fn wait_for_turn(&self) -> Result<bool, Error> {
+    /// Stands by until it is this supervisor's turn.
+    async fn wait_for_turn(&self) -> Result<(), Error> {
         let mut waits = false;
         loop {
             let age_ms = u64::try_from(self.started.elapsed().as_millis()).ok();
@@ -265,21 +258,20 @@ impl Lease {
                 ..self.watch()
             };
             match self.caller.ask(Action::Watch(watch)).await {
-                Ok(None) => return Ok(false),
-                Ok(Some(Reply::Standing {
+                Ok(Reply::Standing {
                     other: None,
                     is_due,
-                })) => {
+                }) => {
                     // Only an attempt shows whether the cluster admits another singleton.
                     self.show_other(None);
                     if is_due {
-                        return Ok(true);
+                        return Ok(());
                     }
                 }
-                Ok(Some(Reply::Standing {
+                Ok(Reply::Standing {
                     other: Some(other), ..
-                })) => self.stand_by(&other),
-                Ok(Some(other)) => return Err(unexpected(&other)),
+                }) => self.stand_by(&other),
+                Ok(other) => return Err(unexpected(&other)),
                 // Every change of the leader ends a wait, so only the next request tells more.
                 Err(_) if waits => {
                     waits = false;
@@ -292,7 +284,7 @@ impl Lease {
     }
 
     async fn acquire_in_turn(&self) -> Result<Option<Grant>, Error> {
-        let can_watch = self.wait_for_turn().await?;
+        self.wait_for_turn().await?;
         self.may_hold.set(true);
         let sent = self.now();
         match self.caller.call(Action::Acquire(LEASE_MS)).await? {
@@ -313,16 +305,7 @@ impl Lease {
                 Ok(Some(grant))
             }
             // The next watch describes the instance that was faster.
-            Reply::Taken(_) if can_watch => Ok(None),
-            Reply::Taken(node) => {
-                self.stand_by(&Incumbent {
-                    generation: 0,
-                    node,
-                    address: None,
-                });
-                sleep(PAUSE).await;
-                Ok(None)
-            }
+            Reply::Taken(_) => Ok(None),
             other => Err(unexpected(&other)),
         }
     }
@@ -331,7 +314,7 @@ impl Lease {
     pub(super) async fn follow(&self) -> Infallible {
         loop {
             match self.caller.ask(Action::Watch(self.watch())).await {
-                Ok(Some(Reply::Standing { other, .. })) => self.show_other(other.as_ref()),
+                Ok(Reply::Standing { other, .. }) => self.show_other(other.as_ref()),
                 _ => sleep(PAUSE).await,
             }
         }
@@ -342,7 +325,7 @@ impl Lease {
         loop {
             // The renewals report a failure, or the end of the lease.
             let reply = self.caller.ask(Action::Watch(self.watch())).await;
-            if !matches!(reply, Ok(Some(Reply::Standing { other: None, .. }))) {
+            if !matches!(reply, Ok(Reply::Standing { other: None, .. })) {
                 sleep(PAUSE).await;
             }
         }

@@ -86,8 +86,7 @@ impl<M: StateMachine> Member<M> {
     }
 
     /// Makes one attempt to replicate `writes` in order, in one log entry. Each write is a separate
-    /// request. `accepts_batches` reports whether the leader runs a release that supports forwarded
-    /// batches. If it does not, only the first write is attempted.
+    /// request.
     ///
     /// Returns the results for a prefix of `writes`, with at least one result unless `writes` is
     /// empty. The remaining writes were not attempted. No write overtakes an earlier write that can
@@ -95,13 +94,12 @@ impl<M: StateMachine> Member<M> {
     pub async fn write_batch(
         &self,
         writes: Vec<(M::Request, IdempotencyKey)>,
-        accepts_batches: impl FnOnce(NodeId) -> bool,
         wait_max: Duration,
     ) -> Vec<Result<Written<M::Reply>, WriteError>> {
-        let batch =
-            self.inner
-                .writes
-                .write_batch(self.binding(), writes, accepts_batches, wait_max);
+        let batch = self
+            .inner
+            .writes
+            .write_batch(self.binding(), writes, wait_max);
         Box::pin(batch).await
     }
 

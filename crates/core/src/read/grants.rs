@@ -35,17 +35,11 @@ impl<M: StateMachine> Grants<M> {
             return None;
         }
         let index = round.await.ok().filter(|index| index.term == term)?;
-        // The voters of the round have made a handshake by now, so their releases are known.
-        if !self.is_supported(holder) || !shared.vote_guard.promise(term) {
+        let is_member = raft.members().peers.contains_key(&holder);
+        if !is_member || !shared.vote_guard.promise(term) {
             return None;
         }
         last.max(Some(shared.gate.grant(holder, index, arrived)?))
-    }
-
-    fn is_supported(&self, holder: NodeId) -> bool {
-        let (members, transport) = (self.raft.members().peers, &self.raft.shared.transport);
-        let supports = |node: &NodeId| transport.supports_leases(*node);
-        members.contains_key(&holder) && members.keys().all(supports)
     }
 
     /// Returns whether `holder` acknowledges `entry` soon. A holder that lags would delay writes.

@@ -94,13 +94,9 @@ impl<M: StateMachine> LeaseHolder<M> {
     }
 
     async fn request(&self) -> Option<EntryId> {
-        // Recent contact implies a handshake. An earlier release would close the link.
         let leader = self.raft.recent_leader()?;
         if leader == self.raft.node() {
             return self.grants.grant(leader).await;
-        }
-        if !self.raft.shared.transport.supports_leases(leader) {
-            return None;
         }
         let clock = &self.raft.state().lease_clock;
         let expect_grant = || self.state().honored_until = clock.now().after(clock.granted_time());

@@ -22,8 +22,7 @@ impl<M: StateMachine> Writes<M> {
     pub(crate) async fn write_batch(
         &self,
         binding: Binding,
-        mut writes: Vec<(M::Request, IdempotencyKey)>,
-        accepts_batches: impl FnOnce(NodeId) -> bool,
+        writes: Vec<(M::Request, IdempotencyKey)>,
         wait_max: Duration,
     ) -> Results<Written<M::Reply>> {
         if writes.is_empty() {
@@ -46,9 +45,6 @@ impl<M: StateMachine> Writes<M> {
             let own = |result: Result<_, _>| result.map(|done| self.own(done));
             return results.await.into_iter().map(own).collect();
         };
-        if !accepts_batches(leader) {
-            writes.truncate(1);
-        }
         let writes = writes.iter().map(encode).collect();
         self.forward_batch(leader, binding, writes, deadline).await
     }

@@ -102,7 +102,7 @@ async fn calls_to_a_frozen_leader_end_when_another_is_elected() {
             let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
             via.send("first").await.unwrap();
             cluster.network.set_latency(Duration::from_millis(2));
-            let batch = || keys::batch(via, &["a", "b"], true);
+            let batch = || keys::batch(via, &["a", "b"]);
             let calls = async {
                 let call = via.member.call_leader(old.id, "slow".into(), 60 * SECOND);
                 let outcomes = tokio::join!(via.send("once"), batch(), call);

@@ -248,7 +248,7 @@ async fn a_batch_keeps_its_order_if_a_write_in_flight_fills_the_table() {
             let batch = async {
                 sleep(Duration::from_millis(5)).await;
                 let member = &leader.member;
-                member.write_batch(writes, |_| true, 5 * SECOND).await
+                member.write_batch(writes, 5 * SECOND).await
             };
             let name = round.to_string();
             let (single, batch) = tokio::join!(keyed(leader, &name, "single"), batch);
@@ -259,7 +259,7 @@ async fn a_batch_keeps_its_order_if_a_write_in_flight_fills_the_table() {
             }
         }
         wait_until_drained(leader).await;
-        let results = keys::batch(leader, &["a", "b"], true).await;
+        let results = keys::batch(leader, &["a", "b"]).await;
         assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
 }
@@ -292,7 +292,7 @@ async fn a_batch_keeps_its_order_if_a_write_in_flight_expires_its_first_key() {
         let batch = async {
             sleep(Duration::from_millis(5)).await;
             let member = &leader.member;
-            member.write_batch(writes, |_| true, 5 * SECOND).await
+            member.write_batch(writes, 5 * SECOND).await
         };
         let name = format!("single{age}");
         let (single, batch) = tokio::join!(keyed(leader, &name, "single"), batch);

@@ -206,11 +206,7 @@ async fn retry_after_failover_is_executed_once() {
     }
 }
 
-pub(crate) async fn batch(
-    node: &Node,
-    lines: &[&str],
-    accepted: bool,
-) -> Vec<Result<Written<String>, WriteError>> {
+pub(crate) async fn batch(node: &Node, lines: &[&str]) -> Vec<Result<Written<String>, WriteError>> {
     let write = |line: &&str| {
         (
             ListRequest::Push((*line).to_owned()),
@@ -218,9 +214,7 @@ pub(crate) async fn batch(
         )
     };
     let writes = lines.iter().map(write).collect();
-    node.member
-        .write_batch(writes, |_| accepted, 5 * SECOND)
-        .await
+    node.member.write_batch(writes, 5 * SECOND).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,7 +228,7 @@ async fn a_batch_is_one_entry_and_is_executed_once_and_in_order() {
         let lines = ["a", "b", "c", "d", "e"];
         let mut entries = Vec::new();
         for (attempt, node) in cluster.nodes.iter().enumerate() {
-            for result in batch(node, &lines, true).await {
+            for result in batch(node, &lines).await {
                 let written = result.unwrap();
                 assert_eq!(written.replayed, attempt > 0);
                 entries.push(written.at);
@@ -252,16 +246,10 @@ async fn no_write_of_a_batch_overtakes_a_rejected_write() {
         let leader = cluster.leader().await;
         cluster.agreed(0).await;
         // The second "a" has to wait for the outcome of the first.
-        let results = batch(leader, &["a", "a", "b"], true).await;
+        let results = batch(leader, &["a", "a", "b"]).await;
         let done: Vec<bool> = results.iter().map(Result::is_ok).collect();
         assert_eq!(done, [true, false, false]);
         assert_eq!(cluster.agreed(1).await, ["a"]);
-
-        // A leader of an older release gets one write at a time.
-        let follows = |node: &&Node| !std::ptr::eq(*node, leader);
-        let follower = cluster.nodes.iter().find(follows).unwrap();
-        assert_eq!(batch(follower, &["b", "c"], false).await.len(), 1);
-        assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     }
 }
 

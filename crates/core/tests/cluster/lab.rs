@@ -14,7 +14,6 @@ pub(crate) const MS: Duration = Duration::from_millis(1);
 #[derive(Clone, Default)]
 pub(crate) struct Traits {
     pub(crate) settings: Settings,
-    pub(crate) is_old_release: bool,
     /// Whether a connection across a partition is refused, as a proxy may do.
     pub(crate) sees_refusals: bool,
     /// The share of time that the clock loses, in percent.
@@ -81,10 +80,6 @@ impl Transport for LabTransport {
 
     async fn accept(&self) -> Option<(NodeId, Lane, Link)> {
         self.transport.accept().await
-    }
-
-    fn supports_leases(&self, node: NodeId) -> bool {
-        !self.traits[&node.get()].is_old_release
     }
 
     fn leader_priority(&self, node: NodeId) -> i32 {

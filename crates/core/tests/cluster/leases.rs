@@ -366,15 +366,3 @@ async fn holder_with_a_slow_disk_loses_its_lease_for_longer_and_longer() {
     }
     assert!((1..=7).contains(&delayed), "{delayed} writes were delayed");
 }
-
-#[tokio::test(start_paused = true)]
-async fn reads_use_a_read_index_while_a_member_runs_an_earlier_release() {
-    for old in [1, 3] {
-        let lab = Lab::form((3, 0), 1, |id, traits| traits.is_old_release = id == old).await;
-        for _ in 0..10 {
-            let expected = (vec!["first".to_owned()], false);
-            assert_eq!(read(lab.node(2)).await, Some(expected));
-            sleep(100 * MS).await;
-        }
-    }
-}

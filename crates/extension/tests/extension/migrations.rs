@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use rusqlite::ffi::{SQLITE_FULL, SQLITE_IOERR_WRITE};
 use sqlrep_extension::direct;
+use sqlrep_pages_wire::FailureKind;
 use sqlrep_pages_wire::work::{REPORT_INTERVAL, Work};
-use sqlrep_pages_wire::{FailureKind, Response};
 
 use crate::application::Application::Bundled;
 use crate::application::Connection;
@@ -40,7 +40,6 @@ fn a_writer_reports_its_work_at_most_once_a_second() {
     run_until_reported(&node, &connection, "UPDATE t SET v = randomblob(40 * 4096)");
     assert!(since.elapsed() >= 2 * REPORT_INTERVAL);
     connection.run("COMMIT");
-    assert_eq!(node.shared().statuses, 1);
 }
 
 #[test]
@@ -50,7 +49,7 @@ fn a_lost_transaction_can_read_and_fails_at_its_next_page_write() {
     connection.run(&format!("{INSERT}; {SCAN}"));
     node.shared().verdict = Some(failed(FailureKind::Conflict, "it was overtaken"));
     run_until_reported(&node, &connection, SCAN);
-    node.shared().verdict = Some(Response::Granted);
+    node.shared().verdict = None;
     assert_eq!(connection.try_run(INSERT), Err(SQLITE_IOERR_WRITE));
     assert!(connection.status().contains("it was overtaken"));
     assert_eq!(
@@ -61,16 +60,6 @@ fn a_lost_transaction_can_read_and_fails_at_its_next_page_write() {
         connection.run(&format!("{INSERT}; PRAGMA integrity_check")),
         "ok"
     );
-}
-
-#[test]
-fn a_node_of_an_earlier_release_gets_no_reports() {
-    let node = Node::start();
-    node.shared().verdict = None;
-    let connection = begin(&node);
-    node.repeat_until(|| drop(connection.run(SCAN)), |it| it.statuses > 0);
-    assert_eq!(connection.run(&format!("{LARGE}; COMMIT; {COUNT}")), "2");
-    assert_eq!(node.shared().reports, []);
 }
 
 #[test]

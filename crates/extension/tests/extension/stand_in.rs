@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
 use sqlrep_pages_wire::opening::Opening;
-use sqlrep_pages_wire::work::{STATUS_LINE, Work};
+use sqlrep_pages_wire::work::Work;
 use sqlrep_pages_wire::{
     Commit, CommitKey, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Marker, Message, OFFER_TIME,
     Pages, Pinned, Request, Response, State, Welcome, board, page_digest, read_message,
@@ -45,13 +45,12 @@ pub(crate) struct Shared {
     pub is_down: bool,
     pub is_read_only: bool,
     pub pages_max: u32,
-    /// The node's response to reports of work, or `None` if its release doesn't know them.
+    /// A different response to reports of work than `Granted`.
     pub verdict: Option<Response>,
     /// A different response to the announcement of a large commit.
     pub space: Option<Response>,
     pub reports: Vec<Work>,
-    /// The number of `Status` and of `Write` requests.
-    pub statuses: usize,
+    /// The number of `Write` requests.
     pub writes: usize,
     /// The number of `Begin` and of `Read` requests.
     pub begins: usize,
@@ -301,7 +300,8 @@ impl Shared {
                     .space
                     .as_ref()
                     .filter(|_| matches!(work, Work::Uploads(_)));
-                self.send(client, space.or(self.verdict.as_ref())?);
+                let response = space.or(self.verdict.as_ref());
+                self.send(client, response.unwrap_or(&Response::Granted));
                 return Some(());
             }
             AnyRequest::BeginWriting { level, since } => {
@@ -358,11 +358,7 @@ impl Shared {
                     false => Response::NotCommitted,
                 }
             }
-            Request::Status => {
-                self.statuses += 1;
-                let line = self.verdict.as_ref().map_or("", |_| STATUS_LINE);
-                Response::Status(format!("{line}\nnode: stand-in\n"))
-            }
+            Request::Status => Response::Status("node: stand-in\n".to_owned()),
         };
         self.send(client, &response);
         Some(())
@@ -387,7 +383,6 @@ impl Node {
         board.write_all(&board::initial_contents(7)).unwrap();
         let mut shared = Shared {
             pages_max: 65_536,
-            verdict: Some(Response::Granted),
             board: Some(board),
             ..Shared::default()
         };

@@ -9,6 +9,13 @@ use sqlrep_transport_tcp::{Capabilities, TcpTransport};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
+/// Returns the rules of the previous release, below which the handshake admits no node. Tests of
+/// earlier rules lower this floor with `own`.
+#[must_use]
+pub fn oldest_peer_rules(own: Rules) -> Rules {
+    own.min(Rules::V10)
+}
+
 /// Returns the newest rules that both this node and `peer` support, or `None` if `peer` announces
 /// no rules.
 pub fn common_rules(peer: Capabilities) -> Option<Rules> {
@@ -38,8 +45,8 @@ pub fn follow_rules<M: StateMachine>(
     };
     // Earlier rules would claim the results of another SQLite. The member keeps the state machine
     // from sealing any entry while a node is known to need them.
-    let oldest = Some(own.first_of_sqlite()).filter(|first| *first > Rules::V1);
-    machine.set_rules_provider(move || common().max(oldest));
+    let oldest = oldest_peer_rules(own).max(own.first_of_sqlite());
+    machine.set_rules_provider(move || common().map_or(oldest, |known| known.max(oldest)));
 }
 
 /// Returns a callback for the oldest rules that a member is known to be limited to. A member that
@@ -56,8 +63,7 @@ pub fn oldest_known_rules<M: StateMachine>(
         };
         let cluster = cluster.borrow().clone();
         let peers = (cluster.members.keys()).filter_map(|node| tcp.capabilities_of(*node));
-        let rules = peers.map(|peer| common_rules(peer).unwrap_or(Rules::V1));
-        rules.fold(own, Rules::min)
+        peers.filter_map(common_rules).fold(own, Rules::min)
     })
 }
 

@@ -20,7 +20,7 @@ fn passes_the_suite<M: SqlMode>() {
         create_subdirectories(&*disks[node]).unwrap();
         let machine = Sql::<M>::open(disks[node].clone(), Env::real()).unwrap();
         if let Some(statement) = machine.mode.as_statement() {
-            statement.set_rules_provider(|| Some(sqlrep_sql::Rules::default()));
+            statement.set_rules_provider(sqlrep_sql::Rules::default);
         }
         Arc::new(machine)
     };

@@ -12,8 +12,7 @@ use std::time::Duration;
 /// Timeout for each step that needs the leader.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The attempts must span more than a second, because a leader of an earlier release doesn't know
-/// the request for a reset point. It flags the first entry after that time.
+/// Maximum number of checkpoints that are made in order to cover the last writes.
 const ATTEMPTS_MAX: u32 = 100;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -2,7 +2,7 @@
 //! member by its user-visible ID.
 
 use super::admin_error;
-use crate::peer::{self, AdvertisedAddresses, Description, PeerResponse, Peers, advertised, rules};
+use crate::peer::{self, AdvertisedAddresses, Description, PeerRequest, PeerResponse, Peers};
 use futures_util::future::join_all;
 use sqlrep_core::{Comparison, MemberStatus, NodeId};
 use sqlrep_service::{AdminError, NodeStatus};
@@ -60,14 +60,18 @@ impl Members {
         let response = peer::call(
             &self.peers.member,
             node,
-            &advertised::request(protocol),
+            &PeerRequest::Address {
+                protocol: protocol.to_owned(),
+            },
             wait_max,
         )
         .await;
         match response.map_err(|error| AdminError::Refused(error.to_string()))? {
             PeerResponse::Address(address) => Ok(address),
-            // An older release rejects the request, and does not serve the protocol either.
-            _ => Ok(None),
+            _ => Err(AdminError::Refused(format!(
+                "node {} sent an unexpected response",
+                node.name()
+            ))),
         }
     }
 
@@ -139,11 +143,10 @@ impl Members {
         }
         let since = Instant::now();
         let described = self.peers.describe(node, wait_max).await;
-        let peer = (self.peers.tcp.as_ref()).and_then(|tcp| tcp.capabilities_of(node));
         let (http_address, version, error) = match described {
             Ok(description) => (
                 Some(description.http_address),
-                Some(rules::identify_release(description.release, peer)),
+                Some(description.release),
                 None,
             ),
             Err(error) => (None, None, Some(error)),

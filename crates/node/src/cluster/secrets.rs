@@ -96,9 +96,7 @@ impl Secrets {
             let mut others = Vec::from_iter(status.members.keys().copied());
             others.retain(|node| *node != peers.node && votes(node) && votes(&peers.node));
             self.approve_key(&peers, &others).await;
-            others.retain(|node| {
-                (leads || status.leader == Some(*node)) && peers.supports_users(*node)
-            });
+            others.retain(|node| leads || status.leader == Some(*node));
             let found = join_all(
                 others
                     .into_iter()
@@ -116,8 +114,8 @@ impl Secrets {
         let Some((keyring, state)) = keys.filter(|(_, state)| state.is_waiting()) else {
             return;
         };
-        let asked = others.iter().filter(|node| peers.supports_users(**node));
-        let responses = join_all(asked.map(|node| request_fingerprints(peers, *node))).await;
+        let requests = others.iter().map(|node| request_fingerprints(peers, *node));
+        let responses = join_all(requests).await;
         let theirs = Vec::from_iter(responses.into_iter().flatten().map(|[_, key]| key));
         if 2 * theirs.len() >= others.len()
             && theirs.iter().all(|it| *it == Some(state.fingerprint))

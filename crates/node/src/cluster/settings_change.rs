@@ -10,11 +10,8 @@ use super::admin_error;
 use crate::NodeError;
 use crate::directory::{Identity, IdentityWriter};
 use crate::peer::Peers;
-use crate::settings::{
-    DEFAULT_ALIASES, SWITCHES, SharedSettings, StoredSettings, Values, switch_rules,
-};
+use crate::settings::{DEFAULT_ALIASES, SWITCHES, SharedSettings, StoredSettings, Values};
 use sqlrep_service::AdminError;
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -70,11 +67,7 @@ impl SettingsChanges {
             self.check_aliases(&changed, wait_max).await?;
         }
         let names = differences.iter().map(|one| &*one.name);
-        let switches = names.filter(|name| SWITCHES.contains(name));
-        // While an added switch is on, the handshake admits no node that lacks support.
-        if let Some(switch) = switches.min_by_key(|name| Reverse(switch_rules(name)))
-            && !current.requires(switch_rules(switch))
-        {
+        for switch in names.filter(|name| SWITCHES.contains(name)) {
             let checked = self.peers.check_members_support_switch(switch, wait_max);
             checked.await.map_err(AdminError::Refused)?;
         }
@@ -85,9 +78,6 @@ impl SettingsChanges {
             };
             checked.map_err(AdminError::Refused)?;
         }
-        self.peers
-            .check_members_support("settings")
-            .map_err(AdminError::Refused)?;
         if !differences.is_empty() {
             changed.mark_reconfigured();
         }
@@ -119,9 +109,6 @@ impl SettingsChanges {
             if current.databases || current.aliases().next().is_some() {
                 return Ok(());
             }
-            self.peers
-                .check_members_support("settings")
-                .map_err(AdminError::Refused)?;
             let to = current.with(&values).map_err(rejected)?.encode().into();
             let claimed = member.change_settings(from.clone(), to, wait_max).await;
             let caught_up = member.catch_up(wait_max).await;

@@ -53,7 +53,7 @@ impl ClusterUsers {
         self.has_caught_up.store(true, Ordering::Release);
     }
 
-    /// Commits `changes`, after the setting that keeps earlier releases out of the cluster.
+    /// Commits `changes`, after the setting which records that the cluster has users.
     pub(crate) async fn commit(
         &self,
         changes: Vec<UserChange>,
@@ -62,10 +62,6 @@ impl ClusterUsers {
         let member = &self.peers.member;
         let from = member.status().settings;
         let current = StoredSettings::decode(&from).map_err(unavailable)?;
-        if !current.has_users {
-            let checked = self.peers.check_members_support_users(wait_max).await;
-            checked.map_err(UsersError::Rejected)?;
-        }
         let mut settings = current.clone();
         settings.has_users = true;
         settings.mark_reconfigured();

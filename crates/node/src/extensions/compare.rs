@@ -8,7 +8,7 @@
 //! polls carry its own mark to every member. A cluster without extensions sends nothing.
 
 use crate::NodeOptions;
-use crate::peer::{self, PeerResponse, Peers, advertised};
+use crate::peer::{self, PeerRequest, PeerResponse, Peers};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::NodeId;
@@ -151,11 +151,12 @@ fn is_marked(peers: &Peers, node: NodeId) -> bool {
 
 /// Returns `None` if the member gives no usable response.
 async fn request_inventory(peers: &Peers, node: NodeId) -> Option<Inventory> {
-    let request = advertised::request(PROTOCOL);
+    let request = PeerRequest::Address {
+        protocol: PROTOCOL.to_owned(),
+    };
     match peer::call(&peers.member, node, &request, INTERVAL).await {
         Ok(PeerResponse::Address(Some(text))) => serde_json::from_str(&text).ok(),
-        // The oldest releases reject the request.
-        Ok(PeerResponse::Address(None) | PeerResponse::Rejected(_)) => Some(Inventory::default()),
+        Ok(PeerResponse::Address(None)) => Some(Inventory::default()),
         _ => None,
     }
 }

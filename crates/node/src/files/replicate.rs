@@ -229,9 +229,6 @@ impl Replicator {
         mut chunks: DatabaseChunks,
         base: Option<u64>,
     ) -> Result<EntryId, FileError> {
-        self.peers
-            .check_members_support("a database")
-            .map_err(failed)?;
         let _sending = self.turns.sending.lock().await;
         let until = Instant::now() + REPLICATE_MAX;
         if self.settings.get().change_feed {

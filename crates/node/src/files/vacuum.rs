@@ -165,7 +165,7 @@ impl Vacuum {
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
         if self.is_too_large_for_statement() || self.may_reorder_index(wait_max).await {
             return match self.compact(wait_max).await {
-                // A member runs an earlier release.
+                // The disk is simulated.
                 Err(WriteError::Unsupported { .. }) => {
                     self.writes.write(request, options, cancellation).await
                 }
@@ -248,9 +248,6 @@ impl Vacuum {
     /// continues if the caller is cancelled, because it may take longer than any client waits.
     pub(crate) async fn compact_as_leader(&self, wait_max: Duration) -> StepResult {
         let unsupported = |what| WriteError::Unsupported { what };
-        self.peers
-            .check_members_support("a database")
-            .map_err(unsupported)?;
         if self.loads.scratch.directory.is_none() {
             let what = "a database on a simulated disk can't be compacted";
             return Err(unsupported(what.to_owned()));

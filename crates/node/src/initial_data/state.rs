@@ -100,7 +100,6 @@ impl InitialState {
 
     /// Replaces the record, unless the cluster settings have changed since `view`.
     pub(super) async fn replace_record(&self, view: &View, record: Record) -> Result<(), String> {
-        self.peers.check_members_support("initial data")?;
         let mut settings = view.settings.clone();
         settings.initial_data = Some(record);
         let (from, to) = (view.encoded.clone(), settings.encode().into());

@@ -155,7 +155,7 @@ impl Mounts {
             chain.finish().await;
         }
         let hold = turn.hold.clone();
-        let may_grow = turn.may_pass() && hold.has_hold() && self.peers.support_chains();
+        let may_grow = turn.may_pass() && hold.has_hold();
         let head = may_grow.then(|| Head::begin(&commit, self)).flatten();
         let (sender, outcome) = Chain::begin(commit, head);
         turn.chain = Some(sender.chain.clone());

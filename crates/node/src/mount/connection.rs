@@ -45,8 +45,6 @@ pub(super) struct Connection {
     written: Written,
     /// The last undecided commit that the open transaction has seen.
     predecessor: Option<(CommitKey, Outcome)>,
-    /// Keeps singletons off this node, if the client has an earlier library.
-    earlier: Option<Arc<str>>,
 }
 
 enum PinOwner {
@@ -150,7 +148,15 @@ async fn serve_once(
         }
         // A database that is being served exists.
         Opening::Create => {}
-        Opening::Earlier(_) | Opening::Hello(..) => unreachable!("a greeting opens a connection"),
+        // The commits of such a library carry no generation, and would bypass a singleton's fence.
+        Opening::Earlier(hello) => {
+            return Err(incompatible(format!(
+                "process {} has a libsqlrep from before release 0.1.5, which this node doesn't \
+                 serve; write the current library with `sqlrep library`, and restart the program",
+                hello.process
+            )));
+        }
+        Opening::Hello(..) => unreachable!("a greeting opens a connection"),
     }
     Ok(Some(Response::Status(String::new()).into()))
 }
@@ -166,17 +172,16 @@ impl Connection {
         let first = timeout(HELLO_WAIT_MAX, first)
             .await
             .unwrap_or(Err(Halt::Closed));
-        let (hello, generation, is_earlier) = match first {
+        let (hello, generation) = match first {
             // A program that fills the socket must not lose its lease.
-            Ok(Opening::Earlier(_) | Opening::Hello(..)) if permit.is_err() => {
+            Ok(Opening::Hello(..)) if permit.is_err() => {
                 let max = mount.options.connections_max;
                 let message = format!("the node already has {max} connections on this socket");
                 let failure = Failure::new(FailureKind::Unavailable, message);
                 respond(&mut frames, Err(failure.into())).await;
                 return;
             }
-            Ok(Opening::Earlier(hello)) => (hello, None, true),
-            Ok(Opening::Hello(hello, generation)) => (hello, generation, false),
+            Ok(Opening::Hello(hello, generation)) => (hello, generation),
             other => {
                 let served = async { serve_once(&mount, &mut frames, other?).await };
                 let result = unless_stopped(&mut stopping, ready(false), served).await;
@@ -185,7 +190,7 @@ impl Connection {
             }
         };
         let mut connection = Self::open(mount.clone(), hello, generation).await;
-        let mut result = connection.welcome(is_earlier).map(|it| Some(it.into()));
+        let mut result = connection.welcome().map(|it| Some(it.into()));
         while respond(&mut frames, result).await {
             result = connection.handle_next(&mut frames, &mut stopping).await;
         }
@@ -210,7 +215,6 @@ impl Connection {
             pin: PinOwner::Connection(None),
             written: Written::default(),
             predecessor: None,
-            earlier: None,
         };
         if let Some(board) = board
             && let Some(slot) = connection.mounts.reader.boards.take_slot(board).await
@@ -220,13 +224,9 @@ impl Connection {
         connection
     }
 
-    fn welcome(&mut self, is_earlier: bool) -> Result<Response, Halt> {
+    fn welcome(&mut self) -> Result<Response, Halt> {
         if self.mounts.peers.member.cluster() != ClusterId(0) {
             self.check_cluster()?;
-        }
-        if is_earlier && !self.mount.options.read_only {
-            let supervisors = &self.mounts.node.supervisors;
-            self.earlier = Some(supervisors.admit_earlier(&self.client.description)?);
         }
         let settings = self.mounts.storage.settings.get();
         Ok(Response::Welcome(Welcome {

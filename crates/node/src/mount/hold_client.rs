@@ -118,12 +118,6 @@ impl HoldClient {
                 },
                 // Waiting for the writer changes nothing, so a lost response is harmless.
                 Err(WriteError::Unknown { .. }) => WriteError::NotLeader { leader: None },
-                // The leader's release can't reclaim, but it may know the ordinary request.
-                Err(WriteError::Unsupported { .. })
-                    if std::mem::take(&mut self.state.lock().reclaims) =>
-                {
-                    WriteError::NotDone
-                }
                 Err(error) => error,
             };
             self.retire();
@@ -331,14 +325,6 @@ impl Mounts {
         };
         match called {
             Ok(PeerResponse::Writer(result)) => result,
-            // The leader couldn't decode the call.
-            Ok(PeerResponse::Rejected(_)) => Err(WriteError::Unsupported {
-                what: format!(
-                    "the leader, node {}, runs an earlier release that doesn't accept writes from \
-                     a mount; upgrade it, or transfer the leadership",
-                    leader.name()
-                ),
-            }),
             Ok(_) => Err(WriteError::Unknown {
                 cause: "the leader sent an unexpected response".to_owned(),
             }),

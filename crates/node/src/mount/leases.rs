@@ -127,8 +127,10 @@ impl Leases {
                     (self.roster).enter_polling(name, instance.holder, instance.node)?;
                     return Ok(Tenure::Taken(other.node.clone()));
                 }
-                self.admit(&before, all.len())
-                    .map_err(|what| WriteError::Unsupported { what })?;
+                if all.len() >= SINGLETONS_MAX {
+                    let what = format!("the cluster already has {SINGLETONS_MAX} singletons");
+                    return Err(WriteError::Unsupported { what });
+                }
                 Tenure::Granted(all.entry(name).or_insert(instance).generation)
             }
         };
@@ -148,10 +150,6 @@ impl Leases {
         after: &StoredSettings,
     ) -> Result<(), WriteError> {
         let (member, to) = (&self.peers.member, after.encode().into());
-        if !self.peers.support_standbys() {
-            let changed = member.change_settings(from, to, CALL_MAX);
-            return changed.await.map_err(failed);
-        }
         let generations = before.singletons.values().map(|it| it.generation);
         let ended = generations
             .filter(|it| !after.has_generation(*it))
@@ -214,16 +212,6 @@ impl Leases {
                 () = roster_changed => {}
                 () = sleep_until(next.map_or(deadline, |next| next.min(deadline))) => {}
             }
-        }
-    }
-
-    fn admit(&self, before: &StoredSettings, others: usize) -> Result<(), String> {
-        match before.singletons.is_empty() {
-            true => self.peers.check_members_support_singletons(),
-            false if others < SINGLETONS_MAX => Ok(()),
-            false => Err(format!(
-                "the cluster already has {SINGLETONS_MAX} singletons"
-            )),
         }
     }
 

@@ -201,8 +201,7 @@ impl Placement {
         let (chosen, generation) = history.choose(&settings.overruled)?;
         let cluster = self.peers.member.membership().borrow().clone();
         let node = cluster.members.keys().find(|it| name(**it) == chosen)?;
-        // Release 0.1.5 doesn't record manual transfers, which would then be undone.
-        self.peers.support_standbys().then_some((*node, generation))
+        Some((*node, generation))
     }
 }
 

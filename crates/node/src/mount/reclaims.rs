@@ -50,7 +50,7 @@ async fn may_reclaim(member: &Member, node: NodeId) -> bool {
     match peer::call(member, node, &PeerRequest::HasWriter, RECLAIM_TIME).await {
         Ok(PeerResponse::HasWriter(has_writer)) => has_writer,
         Err(PeerError::Unreachable { .. }) => false,
-        // The node is slow, or runs an earlier release.
+        // The node is slow.
         Ok(_) | Err(_) => true,
     }
 }

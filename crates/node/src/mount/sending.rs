@@ -26,7 +26,7 @@ const CALL_MAX: Duration = WRITE_WAIT_MAX.saturating_add(LEASE);
 /// The entry of some commits, and their number.
 type Sent = Result<(EntryId, usize), WriteError>;
 
-/// Returns the call for `commits`. A lone commit uses a call that earlier releases know.
+/// Returns the call for `commits`. A lone commit has a shorter call.
 fn commit_call(
     hold: HoldId,
     mut commits: Vec<(CommitTerms, Vec<Chunk>)>,

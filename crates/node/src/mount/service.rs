@@ -12,7 +12,6 @@ use super::socket::{Mount, PageServiceOptions};
 use super::state::Mounts;
 use super::{boards, reclaims, stopped, unavailable};
 use crate::machine::Member;
-use crate::peer::Peers;
 use crate::{Mode, NodeError};
 use futures_util::future::BoxFuture;
 use sqlrep_core::DatabaseId;
@@ -26,9 +25,6 @@ use tokio::sync::{Semaphore, oneshot, watch};
 
 /// Maximum time that a stopping node waits for the transactions in progress.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
-
-/// Interval at which a node with chained commits asks for the releases that it doubts.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serves the connections of one socket to `libsqlrep`. It doesn't authenticate them.
 #[derive(Clone)]
@@ -94,9 +90,6 @@ impl PageService {
         }
         if mounts.node.mark_mounted() {
             reclaims::allow(member.clone(), node_stop.subscribe());
-        }
-        if options.chains && mounts.node.mark_chained() {
-            tokio::spawn(alarm.watch(survey_releases(mounts.peers.clone(), node_stop.subscribe())));
         }
         Ok(Self(Arc::new(Mount {
             mounts,
@@ -178,21 +171,6 @@ pub(crate) fn check_mode(mode: Mode) -> Result<(), NodeError> {
         Mode::Statement => Err(NodeError::refused(
             "a mount requires page mode, but this cluster uses statement mode",
         )),
-    }
-}
-
-/// Keeps the node informed of whether chains are safe, until it stops.
-async fn survey_releases(peers: Peers, mut stopping: watch::Receiver<bool>) {
-    let survey = async {
-        loop {
-            peers.survey_chains().await;
-            tokio::time::sleep(SURVEY_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = stopped(&mut stopping) => {}
-        () = survey => {}
     }
 }
 

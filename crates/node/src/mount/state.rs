@@ -48,7 +48,6 @@ pub(crate) struct NodeMounts {
     leased: Lock<Vec<Weak<Boards>>>,
     board_worker: Arc<LazyWorker>,
     is_mounted: OnceLock<()>,
-    has_chains: OnceLock<()>,
     /// Each transaction that has had the writer keeps a clone.
     pub(super) writers: Arc<()>,
     pub(super) connections: AtomicU64,
@@ -93,7 +92,6 @@ impl NodeMounts {
             leased: Lock::default(),
             board_worker: Arc::new(LazyWorker::new("boards", storage.env().executor.clone())),
             is_mounted: OnceLock::new(),
-            has_chains: OnceLock::new(),
             writers: Arc::default(),
             connections: AtomicU64::new(0),
             commits: AtomicU64::new(0),
@@ -168,11 +166,6 @@ impl NodeMounts {
     /// Returns whether this is the first mount.
     pub(super) fn mark_mounted(&self) -> bool {
         self.is_mounted.set(()).is_ok()
-    }
-
-    /// Returns whether this is the first mount with chained commits.
-    pub(super) fn mark_chained(&self) -> bool {
-        self.has_chains.set(()).is_ok()
     }
 
     /// Returns whether an open transaction on this node has had the writer.

@@ -1,37 +1,27 @@
-//! Serves the supervisors of singletons on this node's machine, and keeps earlier libraries, whose
-//! commits carry no generation, apart from them.
-//!
-//! A node can't tell which processes belong to a program, especially across containers. It
-//! therefore admits either a singleton or earlier libraries, whichever comes first.
+//! Serves the supervisors of singletons on this node's machine.
 
 use super::leases::within_call;
 use super::unavailable;
-use crate::peer::rules::lacks_singletons;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers, SingletonCall, Tenure, Watcher};
 use crate::requests::InitialDataGate;
 use crate::settings::Instance;
 use crate::storage::Storage;
 use sqlrep_core::{ReadLevel, WriteError};
-use sqlrep_env::Lock;
 use sqlrep_pages_wire::singleton::{
     Action, CALL_MAX, Incumbent, Reply, Request, Watch, check_name,
 };
 use sqlrep_pages_wire::{Failure, FailureKind};
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The pause before a call is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const RESTART: &str = "start that program with this release's library";
-
 pub(crate) struct Supervisors {
     peers: Peers,
     storage: Storage,
     gate: Arc<InitialDataGate>,
-    /// The descriptions of the connected clients that have an earlier library.
-    earlier: Lock<Vec<Weak<str>>>,
 }
 
 fn rejected(why: impl Into<String>) -> Failure {
@@ -64,37 +54,11 @@ fn reply(tenure: Tenure) -> Reply {
 
 impl Supervisors {
     pub(super) fn new(peers: Peers, storage: Storage, gate: Arc<InitialDataGate>) -> Self {
-        let earlier = Lock::default();
         Self {
             peers,
             storage,
             gate,
-            earlier,
         }
-    }
-
-    fn earlier(&self) -> MutexGuard<'_, Vec<Weak<str>>> {
-        let mut all = self.earlier.lock();
-        all.retain(|client| client.strong_count() > 0);
-        all
-    }
-
-    /// Admits a client with an earlier library, for as long as the result exists.
-    pub(super) fn admit_earlier(&self, client: &str) -> Result<Arc<str>, Failure> {
-        let (settings, node) = (
-            self.storage.settings.get(),
-            self.peers.node.name().to_string(),
-        );
-        if let Some((name, _)) = settings.singletons.iter().find(|(_, it)| it.node == node) {
-            let why = format!(
-                "{client} has a libsqlrep from before release 0.1.5, which this node doesn't serve \
-                 while it has the singleton {name}; {RESTART}"
-            );
-            return Err(Failure::new(FailureKind::Incompatible, why));
-        }
-        let client = Arc::from(client);
-        self.earlier().push(Arc::downgrade(&client));
-        Ok(client)
     }
 
     pub(crate) async fn serve(&self, request: Request) -> Reply {
@@ -121,7 +85,6 @@ impl Supervisors {
             Action::Locate => return self.locate().await.map(Reply::Located),
             Action::Renew(generation) => SingletonCall::Renew { generation },
             Action::Acquire(lease_ms) => {
-                self.check_libraries()?;
                 let instance = Instance {
                     generation: self.storage.env().entropy.next(),
                     holder,
@@ -140,16 +103,6 @@ impl Supervisors {
         Ok(reply(tenure))
     }
 
-    fn check_libraries(&self) -> Result<(), Failure> {
-        match self.earlier().iter().find_map(Weak::upgrade) {
-            Some(client) => Err(rejected(format!(
-                "{client} has a libsqlrep from before release 0.1.5, which has no singletons; \
-                 first {RESTART}"
-            ))),
-            None => Ok(()),
-        }
-    }
-
     /// Outlasts a change of the leader, because a lost release costs the successor a whole lease.
     async fn release(&self, holder: u64) -> Result<Tenure, Failure> {
         self.insist(|| SingletonCall::Release { holder }).await
@@ -163,8 +116,6 @@ impl Supervisors {
         }
         let error = match timeout(wait_max, self.insist(|| SingletonCall::Overrule)).await {
             Ok(Ok(_)) => return,
-            // An earlier release leads, so the leadership follows nobody.
-            Ok(Err(it)) if it.kind == FailureKind::Incompatible => return,
             Ok(Err(it)) => it.message,
             Err(late) => late.to_string(),
         };
@@ -187,7 +138,6 @@ impl Supervisors {
         let received = Instant::now();
         // Only a supervisor that could take over may stand in line.
         if watch.age_ms.is_some() {
-            self.check_libraries()?;
             self.catch_up().await?;
         }
         // The wait for an election must not make the supervisor look younger.
@@ -225,10 +175,6 @@ impl Supervisors {
     }
 
     async fn call(&self, call: SingletonCall) -> Result<Tenure, Failure> {
-        let unsupported = match call {
-            SingletonCall::Watch { .. } | SingletonCall::Overrule => FailureKind::Incompatible,
-            _ => FailureKind::Rejected,
-        };
         let (member, request) = (&self.peers.member, PeerRequest::Singleton(call));
         let leader = member.leader(CALL_MAX).await.map_err(unavailable)?;
         match peer::call_leader(member, leader, &request, CALL_MAX)
@@ -237,7 +183,7 @@ impl Supervisors {
         {
             PeerResponse::Singleton(Err(WriteError::Unsupported { what })) => Err(rejected(what)),
             PeerResponse::Singleton(result) => result.map_err(unavailable),
-            _ => Err(Failure::new(unsupported, lacks_singletons(leader))),
+            _ => Err(rejected("the leader sent an unexpected response")),
         }
     }
 }

@@ -92,7 +92,6 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let authorizer = options.door.clone().map(|door| Authorizer {
         node: opened.identity.node,
         door,
-        tcp: network.tcp.clone(),
     });
     let takes_time_zone = opened.identity.cluster.0 == 0 && leaves_time_zone_open(&options);
     let handler = Arc::new(PeerHandler::new(authorizer, takes_time_zone));
@@ -348,7 +347,8 @@ async fn listen(options: &NodeOptions, opened: &Opened) -> Result<Arc<TcpTranspo
     let limits = sqlrep_transport_tcp::Options::default();
     // A node that announced no cluster, even for a moment, would be taken for an empty one.
     let settings = opened.shared_settings.clone();
-    let check = move |release: &str| rules::check_release(release, &settings.get());
+    let own = options.rules_max;
+    let check = move |release: &str| rules::check_release(release, own, &settings.get());
     let cluster = (opened.identity.cluster, Some(Box::new(check) as _));
     Ok(TcpTransport::in_cluster(
         sockets, listener, identity, cluster, limits,

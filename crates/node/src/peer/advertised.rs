@@ -1,14 +1,10 @@
 //! The addresses at which a node serves additional client protocols, keyed by protocol name.
-//!
-//! The node treats protocol names as opaque, with one exception. Older releases have a dedicated
-//! peer request for the dqlite address and do not understand the general request. The dedicated
-//! request is therefore always used for that protocol, so that mixed clusters work.
 
-use super::messages::{PeerRequest, PeerResponse};
+use super::messages::PeerResponse;
 use crate::NodeOptions;
 use std::collections::BTreeMap;
 
-/// The protocol whose address is requested with [`PeerRequest::LegacyAddress`].
+/// The protocol whose address release 0.1.7 requests with `PeerRequest::LegacyAddress`.
 const LEGACY_PROTOCOL: &str = "dqlite";
 
 /// The addresses that this node advertises, by protocol name.
@@ -23,36 +19,24 @@ impl AdvertisedAddresses {
         self.0.get(protocol).cloned()
     }
 
-    /// Returns the response to [`PeerRequest::Address`].
+    /// Returns the response to `PeerRequest::Address`.
     pub(crate) fn respond(&self, protocol: &str) -> PeerResponse {
         PeerResponse::Address(self.get(protocol))
     }
 
-    /// Returns the response to [`PeerRequest::LegacyAddress`].
+    /// Returns the response to `PeerRequest::LegacyAddress`.
     pub(crate) fn respond_legacy(&self) -> PeerResponse {
         self.respond(LEGACY_PROTOCOL)
-    }
-}
-
-/// Returns the peer request for the address of `protocol`.
-pub(crate) fn request(protocol: &str) -> PeerRequest {
-    match protocol {
-        LEGACY_PROTOCOL => PeerRequest::LegacyAddress,
-        _ => PeerRequest::Address {
-            protocol: protocol.to_owned(),
-        },
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::{decode, encode};
+    use crate::peer::{PeerRequest, decode, encode};
 
-    /// The request and the response as releases without the general request encode them.
     #[test]
-    fn dqlite_address_is_exchanged_in_the_format_of_older_releases() {
-        assert_eq!(encode(&request("dqlite"))[..], [1, 6]);
+    fn the_previous_release_gets_the_dqlite_address() {
         assert_eq!(decode(&[1, 6]), Ok(PeerRequest::LegacyAddress));
 
         let mut options = NodeOptions::new("unused");

@@ -18,7 +18,6 @@ use crate::JoinAuthorizer;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{NodeId, WriteError};
-use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -32,20 +31,11 @@ struct Voucher {
 pub(crate) struct Authorizer {
     pub(crate) node: NodeId,
     pub(crate) door: Arc<dyn JoinAuthorizer>,
-    /// `None` if the transport has no handshakes. All members are then assumed to run this release.
-    pub(crate) tcp: Option<Arc<TcpTransport>>,
 }
 
 impl Authorizer {
     /// See [`sqlrep_core::PeerService::voucher`].
     pub(crate) fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
-        let is_understood = self.tcp.as_ref().is_none_or(|tcp| {
-            let peer = tcp.capabilities_of(to);
-            peer.is_some_and(|peer| peer.vouchers)
-        });
-        if !is_understood {
-            return Bytes::new();
-        }
         messages::encode(&Voucher {
             proof: self.door.prove(to),
             pass: if with_pass {
@@ -164,7 +154,6 @@ mod tests {
         Authorizer {
             node: node(id),
             door: Arc::new(TestAuthorizer { users, pass }),
-            tcp: None,
         }
     }
 

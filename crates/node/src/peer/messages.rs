@@ -52,8 +52,7 @@ pub(crate) enum PeerRequest {
         urgent: bool,
         wait_max: Duration,
     },
-    /// Requests the dqlite address, which is the only protocol address that older releases
-    /// advertise. See [`super::advertised`].
+    /// Requests the dqlite address. Only release 0.1.7 sends it.
     LegacyAddress,
     /// Requests the address at which the node serves clients of `protocol`.
     Address {

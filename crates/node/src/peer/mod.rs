@@ -1,7 +1,7 @@
 //! Contact with the other members outside of Raft: the messages, their authorization, and what each
 //! member's release supports. `service` dispatches incoming requests to the features.
 
-pub(crate) mod advertised;
+mod advertised;
 mod authorize;
 mod changes_calls;
 mod messages;

@@ -1,18 +1,14 @@
 //! Chooses the digest by which an idempotency key recognizes a retry of its request.
 //!
-//! A retry may have another time limit, so the digest omits the limit. Releases before
-//! [`Rules::V8`] include it, and reject a retry whose digest differs. A node therefore records
-//! their digest while such a release is a member, and always accepts both digests.
+//! A retry may have another time limit, so the digest omits the limit. Keys that were stored under
+//! rules before version 8 include it, and a digest can't be recomputed. If a key doesn't match, its
+//! request is therefore tried again with that earlier digest.
 
 use crate::peer::Peers;
-use futures_util::future::join_all;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
-use sqlrep_sql::{Reply, Request, Rules};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use sqlrep_sql::{Reply, Request};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-/// Maximum time for which a write waits to learn whether a member has been upgraded.
-const CONTACT_MAX: Duration = Duration::from_millis(250);
 
 /// The content of a key's digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,20 +33,11 @@ impl Digest {
         request.statements.extend(counters);
         key.for_content(&content)
     }
-
-    const fn other(self) -> Self {
-        match self {
-            Self::WithTimeout => Self::WithoutTimeout,
-            Self::WithoutTimeout => Self::WithTimeout,
-        }
-    }
 }
 
 /// What this node knows about the digests that the cluster has recorded.
 pub(super) struct DigestHistory {
     peers: Peers,
-    /// Whether this node has tried to learn the releases of all members.
-    has_contacted: AtomicBool,
     /// The last log index at which a digest may include a time limit, or `u64::MAX` if unknown.
     timed_through: AtomicU64,
 }
@@ -59,55 +46,29 @@ impl DigestHistory {
     pub(super) fn new(peers: Peers, is_restart: bool) -> Self {
         Self {
             peers,
-            has_contacted: AtomicBool::new(false),
             timed_through: AtomicU64::new(if is_restart { u64::MAX } else { 0 }),
         }
     }
 
-    /// Returns the digest to record for a request that has a time limit.
-    pub(super) async fn choose(&self) -> Digest {
-        let timed_through = &self.timed_through;
-        if self.has_earlier_release().await {
-            timed_through.store(u64::MAX, Ordering::Relaxed);
-            return Digest::WithTimeout;
-        }
-        if timed_through.load(Ordering::Relaxed) == u64::MAX
+    /// Records that later entries have no digest with a time limit. A node calls this before it
+    /// submits a keyed request that has a limit.
+    pub(super) fn note_end_of_timed_keys(&self) {
+        if self.timed_through.load(Ordering::Relaxed) == u64::MAX
             && let Some(last) = self.peers.member.status().last
         {
-            timed_through.store(last.index.0, Ordering::Relaxed);
+            self.timed_through.store(last.index.0, Ordering::Relaxed);
         }
-        Digest::WithoutTimeout
     }
 
-    /// A member that has never been reachable is assumed to run this release.
-    async fn has_earlier_release(&self) -> bool {
-        let (Some(tcp), true) = (&self.peers.tcp, self.peers.rules_max >= Rules::V8) else {
-            return self.peers.rules_max < Rules::V8;
-        };
-        let has_contacted = self.has_contacted.load(Ordering::Relaxed);
-        let cluster = self.peers.member.membership().borrow().clone();
-        let doubtful = cluster.members.keys().filter(|node| {
-            !self.peers.supports(**node, Rules::V8)
-                && (!has_contacted || tcp.capabilities_of(**node).is_some())
-        });
-        let contacts: Vec<_> = doubtful
-            .map(|node| self.peers.rules_of_member(*node, CONTACT_MAX))
-            .collect();
-        let found = join_all(contacts).await;
-        self.has_contacted.store(true, Ordering::Relaxed);
-        found.into_iter().flatten().any(|rules| rules < Rules::V8)
-    }
-
-    /// Submits a request with a time limit again, after its key didn't match the digest `tried`.
+    /// Submits a request with a time limit again, after its key didn't match the usual digest.
     /// Returns `None` if the key may belong to the same request with another limit.
-    pub(super) async fn write_with_other(
+    pub(super) async fn write_with_timed_digest(
         &self,
         mut request: Request,
         key: IdempotencyKey,
-        tried: Digest,
         wait_max: Duration,
     ) -> Option<Result<Written<Reply>, WriteError>> {
-        let attempt = Some(tried.other().apply(key.clone(), &mut request));
+        let attempt = Some(Digest::WithTimeout.apply(key.clone(), &mut request));
         match self
             .peers
             .member

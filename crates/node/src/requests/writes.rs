@@ -9,7 +9,7 @@ use crate::settings::SharedSettings;
 use sqlrep_core::{Cancellation, IdempotencyKey, WriteError, Written};
 use sqlrep_env::{Clock, Latency};
 use sqlrep_service::{Executed, Response, WriteOptions};
-use sqlrep_sql::{Reply, Request, Rules};
+use sqlrep_sql::{Reply, Request};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,20 +98,19 @@ impl Writes {
         let since = self.clock.now();
         let mut left = wait_max;
         let has_timeout = request.timeout().is_some();
-        let digest = match has_timeout {
-            true => Box::pin(self.digests.choose()).await,
-            false => Digest::WithoutTimeout,
-        };
+        if has_timeout {
+            self.digests.note_end_of_timed_keys();
+        }
         loop {
             let mut copy = request.clone();
-            let attempt = Some(digest.apply(key.clone(), &mut copy));
+            let attempt = Some(Digest::WithoutTimeout.apply(key.clone(), &mut copy));
             let member = &self.peers.member;
             let written = member.write_cancelable(copy, attempt, left, cancellation.clone());
             let written = match written.await {
                 Err(WriteError::KeyReused) if has_timeout => {
                     let again =
                         self.digests
-                            .write_with_other(request.clone(), key.clone(), digest, left);
+                            .write_with_timed_digest(request.clone(), key.clone(), left);
                     Box::pin(again).await.ok_or_else(digest::undecidable)??
                 }
                 written => written?,
@@ -158,28 +157,21 @@ impl Writes {
         &self,
         mut writes: Vec<(Request, IdempotencyKey)>,
     ) -> Vec<Result<Written<Reply>, WriteError>> {
-        let (mut timed, mut digest) = (Vec::new(), Digest::WithoutTimeout);
+        let mut timed = Vec::new();
         for (index, (request, key)) in writes.iter_mut().enumerate() {
             if request.timeout().is_none() {
                 continue;
             }
-            if timed.is_empty() {
-                digest = Box::pin(self.digests.choose()).await;
-            }
+            self.digests.note_end_of_timed_keys();
             timed.push((index, request.clone(), key.clone()));
-            *key = digest.apply(key.clone(), request);
+            *key = Digest::WithoutTimeout.apply(key.clone(), request);
         }
-        let accepts_batches = |leader| self.peers.supports(leader, Rules::V5);
-        let mut results = self
-            .peers
-            .member
-            .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)
-            .await;
+        let mut results = self.peers.member.write_batch(writes, WRITE_WAIT_MAX).await;
         for (index, request, key) in timed {
             if let Some(result @ Err(WriteError::KeyReused)) = results.get_mut(index) {
                 let again = self
                     .digests
-                    .write_with_other(request, key, digest, WRITE_WAIT_MAX);
+                    .write_with_timed_digest(request, key, WRITE_WAIT_MAX);
                 // This is the only unknown outcome that the write queue doesn't retry.
                 *result = Box::pin(again).await.unwrap_or(Err(WriteError::KeyExpired));
             }

@@ -222,15 +222,15 @@ pub(super) async fn ask(
         MonitorCall::Cancel(_) => 2 * CANCEL_WAIT,
         _ => CANCEL_WAIT,
     };
-    // A release that doesn't know the call rejects it with a decoding error.
-    let known_since = match call {
-        MonitorCall::Workload => sqlrep_sql::Rules::V11,
-        _ => sqlrep_sql::Rules::V8,
-    };
+    // The previous release rejects this call with a decoding error.
+    let is_new = matches!(call, MonitorCall::Workload);
     match peer::call(&peers.member, node, &PeerRequest::Monitor(call), wait_max).await {
         Ok(PeerResponse::Monitor(response)) => Ok(response),
-        Ok(PeerResponse::Rejected(why)) if peers.supports(node, known_since) => Err(why),
-        Ok(_) => Err("it runs an earlier release".to_owned()),
+        Ok(_) if is_new && !peers.supports(node, sqlrep_sql::Rules::V11) => {
+            Err("it runs an earlier release".to_owned())
+        }
+        Ok(PeerResponse::Rejected(why)) => Err(why),
+        Ok(_) => Err("it sent an unexpected response".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }

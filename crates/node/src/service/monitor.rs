@@ -303,7 +303,7 @@ impl Monitor for NodeService {
         let MonitorResponse::LeaderStatus(mut status) = response else {
             return Err("the leader sent an unexpected response".to_owned());
         };
-        // A leader of release 0.1.5 rejects the call, and the status then lacks the key.
+        // The rest of the status is useful even if this second call fails.
         if !status.singletons.is_empty()
             && let Ok(MonitorResponse::Standbys(all)) =
                 self.ask_one(leader, MonitorCall::Standbys).await

@@ -24,7 +24,6 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writes {
     Pause,
-    Conflict,
     Discard,
 }
 
@@ -191,11 +190,6 @@ impl Rewind<'_> {
             Ok(PeerResponse::Rewound(result)) => result
                 .map(|(index, txid)| (index, Txid(txid)))
                 .map_err(FileError::from),
-            // The leader runs an earlier release.
-            Ok(PeerResponse::Rejected(_)) => {
-                self.load_state(store, plan, Writes::Conflict, wait_max)
-                    .await
-            }
             Ok(_) => Err(FileError::Unknown(
                 "the leader sent an unexpected response".to_owned(),
             )),
@@ -254,15 +248,12 @@ impl Rewind<'_> {
                 .await?;
             match replacer.replace(prepared, Some(base)).await {
                 Err(FileError::Conflict) => Err(failed(
-                    "the database wasn't rewound, because a write arrived while the leader changed \
-                     or ran an earlier release; try again, or use --force to lose that write",
+                    "the database wasn't rewound, because a write arrived while the leader \
+                     changed; try again, or use --force to lose that write",
                 )),
                 result => Ok((result?, txid)),
             }
         });
-        if writes == Writes::Conflict {
-            return replace.await;
-        }
         let mut options = ReserveOptions::new(wait_max);
         options.client = "rewind".to_owned();
         let paused = self.database.member.pause_writes(options, replace).await;

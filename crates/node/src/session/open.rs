@@ -17,7 +17,7 @@ use sqlrep_core::{NodeId, WriteError};
 use sqlrep_service::{
     SESSION_MAX, SessionError, SessionId, SessionOptions, WRITER_WAIT_MAX, WriterWait,
 };
-use sqlrep_sql::{Begin, Rules};
+use sqlrep_sql::Begin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -185,7 +185,7 @@ impl SessionOpener {
     ) -> Result<SessionId, SessionError> {
         let options = options.clone();
         let permit_max = options.bound.wait_max.unwrap_or(QUERY_WAIT_MAX);
-        let (lock_max, request) = match wait.filter(|_| self.peers.supports(leader, Rules::V6)) {
+        let (lock_max, request) = match wait {
             Some(wait) => (
                 lock_wait_max(wait.wait_max),
                 PeerRequest::OpenWriter { options, wait },

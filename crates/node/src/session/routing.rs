@@ -13,7 +13,7 @@ use sqlrep_env::Env;
 use sqlrep_service::{
     CallNumber, CommitName, Committed, FoundCommit, SESSION_MAX, Session, SessionError, SessionId,
 };
-use sqlrep_sql::{Reply, Request, Rules};
+use sqlrep_sql::{Reply, Request};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -202,9 +202,6 @@ impl SessionRouter {
         session: SessionId,
         name: Option<CommitName>,
     ) -> Result<Committed, SessionError> {
-        let owner = session.owner();
-        let name =
-            name.filter(|_| owner == self.peers.node || self.peers.supports(owner, Rules::V5));
         let (call, key) = match name {
             Some(name) => (SessionCall::CommitNamed(name), named_key(name)),
             None => (SessionCall::CommitOnce, session_key(session)),

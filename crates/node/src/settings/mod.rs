@@ -23,6 +23,6 @@ pub(crate) use retention::Retention;
 pub(crate) use shared::SharedSettings;
 pub(crate) use singleton::Instance;
 pub(crate) use stored::{
-    DATABASES, DEFAULT_ALIASES, KEY_EXPIRY, LOCAL_TIME, NAMED_RULES, SWITCHES, StoredSettings,
-    Values, switch_rules,
+    DATABASES, DEFAULT_ALIASES, KEY_EXPIRY, LOCAL_TIME, SWITCHES, StoredSettings, Values,
+    switch_rules,
 };

@@ -33,9 +33,6 @@ pub(crate) const DEFAULT_ALIASES: &str = "default_aliases";
 /// Maximum length of the list of aliases.
 const ALIASES_BYTES_MAX: usize = 4096;
 
-/// The rules of the first release that supports named databases.
-pub(crate) const NAMED_RULES: Rules = Rules::V8;
-
 /// Settings by name, in the form that `/status` shows.
 pub(crate) type Values = BTreeMap<String, String>;
 
@@ -58,8 +55,7 @@ pub(crate) const SWITCHES: [&str; 10] = [
 pub(crate) fn switch_rules(name: &str) -> Rules {
     match name {
         CHANGE_FEED => Rules::V7,
-        VOTERS => Rules::V8,
-        DATABASES => NAMED_RULES,
+        VOTERS | DATABASES => Rules::V8,
         DROP_KEEPS_ROWS => Rules::V9,
         KEY_EXPIRY => Rules::V10,
         // Earlier releases stop if the zone differs from the one that they were started with.
@@ -220,12 +216,6 @@ impl StoredSettings {
     pub(crate) fn unsupported_switch(&self, rules: Rules) -> Option<&'static str> {
         let mut switches = self.added_switches().into_iter();
         switches.find_map(|(name, on)| (on && rules < switch_rules(name)).then_some(name))
-    }
-
-    /// Returns whether the switches that are on admit only nodes that support `rules`.
-    pub(crate) fn requires(&self, rules: Rules) -> bool {
-        let mut switches = self.added_switches().into_iter();
-        switches.any(|(name, on)| on && switch_rules(name) >= rules)
     }
 
     fn added_switches(&self) -> [(&'static str, bool); 8] {

@@ -171,7 +171,7 @@ impl Client {
         }
         // Without the writer, only the leader's check of the base prevents a lost update.
         match self.random.chance(75) {
-            // The other clients have an earlier library.
+            // The other clients commit separately, as those of FUSE do.
             true if chains && self.random.chance(85) => drop(connection.begin_chained().await?),
             true => connection.begin_writing().await?,
             false => drop(connection.begin(Level::Linearizable).await?),

@@ -229,7 +229,7 @@ fn a_load_replaces_the_database_unless_it_is_a_compaction() {
 fn the_version_of_a_batch_selects_its_events() {
     for (known, expected) in [(Rules::V7, "SU"), (Rules::default(), "SSI")] {
         let fixture = Fixture::new(1);
-        fixture.machine.set_rules_provider(move || Some(known));
+        fixture.machine.set_rules_provider(move || known);
         fixture.set_feed(true);
         assert_no_errors(&fixture.write("CREATE TABLE t(a); INSERT INTO t VALUES (1)"));
         let replace = [

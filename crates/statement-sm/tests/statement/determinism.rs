@@ -273,7 +273,7 @@ fn apply_in_batches(rules: Rules, sizes: &dyn Fn() -> usize) -> (Fixture, Vec<Re
     )];
     requests.extend((0..300).map(|_| plain(&random)));
     let (fixture, mut replies) = (Fixture::new(6), Vec::new());
-    fixture.machine.set_rules_provider(move || Some(rules));
+    fixture.machine.set_rules_provider(move || rules);
     let mut epoch = begin(&fixture.machine);
     let mut left = &requests[..];
     while !left.is_empty() {

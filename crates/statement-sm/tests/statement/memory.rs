@@ -77,7 +77,7 @@ fn all_nodes_agree_at_the_exact_limit_whatever_their_history() {
 fn the_limit_applies_once_all_members_know_version_5() {
     for (known, rejected) in [(Rules::V4, false), (Rules::V5, true)] {
         let fixture = leader();
-        fixture.machine.set_rules_provider(move || Some(known));
+        fixture.machine.set_rules_provider(move || known);
         fixture.write("CREATE TABLE t(a); CREATE TABLE big AS SELECT 1 AS a");
         let body = seal(&mut begin(&fixture.machine), &[insert(2 * LIMIT)]);
         assert_eq!(is_rejected(&fixture.apply(2, &body)[0]), rejected);

@@ -14,20 +14,13 @@ fn transaction(texts: &[&str]) -> Request {
     }
 }
 
-/// Creates a node in a cluster where another member may be running the first release.
-fn mixed(seed: u64) -> Fixture {
-    let fixture = Fixture::new(seed);
-    fixture.machine.set_rules_provider(|| None);
-    fixture
-}
-
 /// The first release could propose an entry that it crashed on. The offending request is rejected
 /// and the other requests are executed, identically on every node and after a restart.
 #[test]
 fn entry_that_crashed_the_first_release_is_applied() {
     let fixtures = [Fixture::new(1), Fixture::new(1)];
     // V4 is the latest version with the same fields as V1.
-    fixtures[0].machine.set_rules_provider(|| Some(Rules::V4));
+    fixtures[0].machine.set_rules_provider(|| Rules::V4);
     let table = Request::execute("CREATE TABLE t(a)");
     let body = seal(&mut begin(&fixtures[0].machine), &[table]);
     fixtures
@@ -71,27 +64,29 @@ fn entry_that_crashed_the_first_release_is_applied() {
 /// Newer rules take effect once all members support them, and are never reverted.
 #[test]
 fn entry_uses_the_rules_that_all_members_support() {
-    let fixture = mixed(2);
+    let fixture = Fixture::new(2);
+    fixture.machine.set_rules_provider(|| Rules::V1);
     let mut epoch = begin(&fixture.machine);
-    let poison = transaction(&["EXPLAIN RELEASE x"]);
-    let rejected = epoch.run(poison.clone());
+    let newer = Request::execute("PRAGMA foreign_keys = ON");
+    let rejected = epoch.run(newer);
     assert!(
         matches!(rejected, Step::Refused(WriteError::Unsupported { .. })),
         "{rejected:?}"
     );
+    let poison = transaction(&["EXPLAIN RELEASE x"]);
     let explain = Request::execute("EXPLAIN BEGIN");
     let body = seal(&mut epoch, std::slice::from_ref(&explain));
     assert_eq!(body[0], 1);
     assert!(error_of(&fixture.apply(1, &body)[0]).contains("transactions"));
-    fixture.machine.set_rules_provider(|| Some(Rules::V2));
+    fixture.machine.set_rules_provider(|| Rules::V2);
     let mut epoch = begin(&fixture.machine);
     let body = seal(&mut epoch, &[explain, poison]);
     assert_eq!(body[0], 2);
     fixture.apply(2, &body).iter().for_each(assert_no_errors);
     assert_eq!(fixture.checkpoint(), Some(2));
-    // A member of unknown version does not lower the rules, even after a restart.
+    // A member with older rules does not lower the rules, even after a restart.
     let again = fixture.crashed(Loss::Everything);
-    again.machine.set_rules_provider(|| None);
+    again.machine.set_rules_provider(|| Rules::V1);
     let body = seal(&mut begin(&again.machine), &[Request::execute("SELECT 1")]);
     assert_eq!(body[0], 2);
 }
@@ -104,7 +99,7 @@ fn large_batches_are_compressed_once_all_members_support_it() {
     let requests = [transaction(&texts)];
     for (known, first_byte, bytes) in [(Rules::V2, 2, 33_000..34_000), (Rules::V3, 254, 1..1000)] {
         let [leader, follower] = [Fixture::new(1), Fixture::new(2)];
-        leader.machine.set_rules_provider(move || Some(known));
+        leader.machine.set_rules_provider(move || known);
         let mut epoch = begin(&leader.machine);
         let body = seal(&mut epoch, &requests);
         assert_eq!(body[0], first_byte);
@@ -128,7 +123,7 @@ fn requests_share_a_transaction_once_all_members_support_it() {
     texts[3] = "CREATE INDEX i ON t(a)";
     let applied = |known, commits| {
         let fixture = Fixture::new(1);
-        fixture.machine.set_rules_provider(move || Some(known));
+        fixture.machine.set_rules_provider(move || known);
         assert_no_errors(&fixture.write("CREATE TABLE t(a)"));
         let body = seal(&mut begin(&fixture.machine), &texts.map(Request::execute));
         let Value::Integer(before) = fixture.value("PRAGMA data_version") else {

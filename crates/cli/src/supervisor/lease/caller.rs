@@ -5,7 +5,7 @@ use sqlrep_extension::direct::{
     NOT_SERVED_YET, check_served, denied, read_marker, send_request, supervise,
 };
 use sqlrep_pages_wire::singleton::{Action, CALL_MAX, Reply, Request};
-use sqlrep_pages_wire::{FailureKind, HEADER_BYTES, Marker, Message, body_length, directory};
+use sqlrep_pages_wire::{HEADER_BYTES, Marker, Message, body_length, directory};
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -105,9 +105,8 @@ impl Caller {
         called.await
     }
 
-    /// Makes a request whose response nothing waits for once the future is dropped. Returns `None`
-    /// if the node or the leader runs a release that doesn't know it.
-    pub(super) async fn ask(&self, action: Action) -> Result<Option<Reply>, Error> {
+    /// Makes a request whose response nothing waits for once the future is dropped.
+    pub(super) async fn ask(&self, action: Action) -> Result<Reply, Error> {
         let (request, mounts) = (self.request(action), self.mounts.clone());
         let sent = blocking(move || {
             if matches!(action, Action::Watch(it) if it.age_ms.is_some()) {
@@ -117,9 +116,8 @@ impl Caller {
         });
         let received = timeout(RESPONSE_MAX, receive(sent.await?)).await;
         match received.unwrap_or_else(|late| Err(late.into())) {
-            Ok(Reply::Failed(it)) if it.kind == FailureKind::Incompatible => Ok(None),
             Ok(Reply::Failed(failure)) => Err(failure.into()),
-            Ok(reply) => Ok(Some(reply)),
+            Ok(reply) => Ok(reply),
             Err(error) => Err(Error::Unavailable(format!(
                 "the node didn't respond: {error}"
             ))),

@@ -198,32 +198,27 @@ fn a_leader_that_is_cut_off_loses_its_instance_within_15_seconds() {
     });
 }
 
-fn a_singleton_needs_a_writable_mount_and_no_earlier_library() {
+fn a_singleton_needs_a_writable_mount() {
     simulated(async || {
         let mut world = World::new(5);
-        let (nodes, leader, follower) = start(&mut world).await;
+        let (nodes, _, follower) = start(&mut world).await;
         let read_only = Machine(mount(&nodes[follower], |it| it.read_only = true), 1);
         assert_fails(
             read_only.call(ACQUIRE).await,
             FailureKind::ReadOnly,
             "writable",
         );
+    });
+}
 
-        let (machine, other) = (Machine::on(&nodes[follower]), Machine::on(&nodes[leader]));
+/// Its commits would carry no generation.
+fn a_library_from_before_singletons_is_rejected_with_the_remedy() {
+    simulated(async || {
+        let nodes = World::with_size(5, 1).ready().await;
+        let machine = Machine::on(&nodes[0]);
         let greeting = Opening::Earlier(hello(77));
-        let earlier = |machine: &Machine| Client::open(stream(&machine.0), &greeting);
-        let connected = earlier(&machine).await.unwrap();
-        assert_fails(
-            machine.call(ACQUIRE).await,
-            FailureKind::Rejected,
-            "process 77",
-        );
-        drop(connected);
-        let _reader = earlier(&read_only).await.unwrap();
-        machine.acquire().await;
-        let refused = earlier(&machine).await.map(drop);
-        assert_fails(refused, FailureKind::Incompatible, "singleton web");
-        execute(&mut earlier(&other).await.unwrap(), INCREMENT).await;
+        let rejected = Client::open(stream(&machine.0), &greeting).await.map(drop);
+        assert_fails(rejected, FailureKind::Incompatible, "`sqlrep library`");
     });
 }
 
@@ -468,5 +463,6 @@ test_in_mode!(page, Page:
     a_successor_reads_every_commit_that_races_with_its_start,
     renewals_write_nothing_and_outlast_changes_of_the_leader,
     a_leader_that_is_cut_off_loses_its_instance_within_15_seconds,
-    a_singleton_needs_a_writable_mount_and_no_earlier_library,
+    a_singleton_needs_a_writable_mount,
+    a_library_from_before_singletons_is_rejected_with_the_remedy,
 );
