@@ -22,7 +22,6 @@ mod atomic_batch;
 mod batch;
 mod baton;
 mod codes;
-mod connection;
 mod error;
 mod http;
 mod offload;
@@ -37,12 +36,11 @@ mod tests;
 mod websocket;
 mod ws_session;
 
-pub use connection::{ChangeCounts, Connection, StatementResult, parameters, statements};
 pub use error::HranaError;
 pub use http::{HttpResponse, PATHS};
 pub use offload::{OFFLOAD_BYTES_MIN, offload};
 pub use options::RequestOptions;
-pub use sqlrep_connection::Column;
+pub use sqlrep_connection::statements;
 pub use websocket::{Authenticator, accept_key, auth_error, subprotocol};
 
 use sqlrep_connection::Connector;

@@ -2,7 +2,6 @@
 
 use crate::Hrana;
 use sqlrep_connection::{Options, State};
-use std::ops::{Deref, DerefMut};
 
 /// Options for one HTTP request, or for all streams of a WebSocket. They aren't part of the baton.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -14,21 +13,6 @@ pub struct RequestOptions {
     /// foreign keys follow the cluster's `foreign_keys` setting, and writers wait wherever the
     /// replication mode allows it.
     pub sqlite_defaults: bool,
-}
-
-/// Makes `options.level` short for `options.connection.level`, as older programs expect.
-impl Deref for RequestOptions {
-    type Target = Options;
-
-    fn deref(&self) -> &Options {
-        &self.connection
-    }
-}
-
-impl DerefMut for RequestOptions {
-    fn deref_mut(&mut self) -> &mut Options {
-        &mut self.connection
-    }
 }
 
 impl RequestOptions {
@@ -54,18 +38,5 @@ impl Hrana {
             true => state.with_foreign_keys(true),
             false => state,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn options_of_the_connection_are_accessible_as_fields() {
-        let mut options = RequestOptions::default();
-        options.client.push_str("shell");
-        assert_eq!(options.client, "shell");
-        assert_eq!(options.into_connection_options().client, "shell");
     }
 }

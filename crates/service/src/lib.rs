@@ -55,7 +55,7 @@ pub use database::{Database, Executed, QueryOptions, Response, WriteOptions};
 pub use extensions::{ExtensionFile, ExtensionStatus};
 pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};
-pub use metrics::{METRICS, Metric, MetricValue, RENAMED_METRICS, all_metrics, metric_help};
+pub use metrics::{METRICS, Metric, MetricValue, metric_help};
 #[doc(hidden)]
 pub use rewind::{RewindOptions, RewindTarget, Rewound};
 pub use session::{

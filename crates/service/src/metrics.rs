@@ -33,9 +33,9 @@ pub enum MetricValue {
     Times(Histogram),
 }
 
-/// The first entries of [`all_metrics`]. This array is frozen, and lacks the newer metrics.
+/// The name of each metric, without the `sqlrep_` prefix, and its help text.
 #[rustfmt::skip]
-pub const METRICS: [(&str, &str); 101] = [
+pub const METRICS: &[(&str, &str)] = &[
     ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
     ("raft_term", "Current Raft term"),
     ("raft_voter", "1 if this node is a voter"),
@@ -91,7 +91,6 @@ pub const METRICS: [(&str, &str); 101] = [
     ("suspected", "1 while this node is checking whether its database has diverged from the other nodes"),
     ("disk_full", "1 while there is no disk space for new log entries"),
     ("extension_differences", "Members whose loaded extensions differ from those of this node"),
-    ("log_bytes", "Size of the Raft log files in bytes; the same as sqlrep_raft_log_bytes"),
     ("log_syncs_total", "Number of times that the log was synced to disk"),
     ("log_written_bytes_total", "Bytes written to the log"),
     ("log_entries_total", "Entries written to the log"),
@@ -137,11 +136,6 @@ pub const METRICS: [(&str, &str); 101] = [
     ("auto_*_successes_total", "Completed runs of a background task"),
     ("queue_waiting_requests", "Queued write requests that this node has accepted but not yet executed"),
     ("queue_failures_total", "Queued statements and requests that failed; the node logs their errors"),
-];
-
-/// Further metrics. The length of [`METRICS`] is part of its public type, so it can't grow.
-#[rustfmt::skip]
-const ADDED_METRICS: &[(&str, &str)] = &[
     ("mount_chained_commits_total", "Commits with --mount-commits=chained that began before the previous commit was durable"),
     ("mount_commit_seconds", "Latency of the successful commits through this node's mounts"),
     ("mount_lock_wait_seconds", "Time for which transactions on this node's mounts waited for the write lock, including those that gave up"),
@@ -165,35 +159,15 @@ const ADDED_METRICS: &[(&str, &str)] = &[
     ("key_table_bytes", "Size of the stored idempotency keys in bytes, as their limits count it"),
 ];
 
-/// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.
-pub const RENAMED_METRICS: [(&str, &str); 5] = [
-    ("gathered_requests_max", "batch_requests_max"),
-    ("read_rounds_total", "read_index_rounds_total"),
-    ("state_trials_total", "divergence_checks_total"),
-    (
-        "snapshot_spared_pages_total",
-        "snapshot_skipped_pages_total",
-    ),
-    ("in_doubt", "suspected"),
-];
-
-/// Returns the name of each metric, without the `sqlrep_` prefix, and its help text.
-pub fn all_metrics() -> impl Iterator<Item = (&'static str, &'static str)> {
-    METRICS.iter().chain(ADDED_METRICS).copied()
-}
-
 /// Returns the help text that `/metrics` shows for a metric, or `None` if the name is unknown.
 #[must_use]
 pub fn metric_help(name: &str) -> Option<String> {
-    if let Some((_, current)) = RENAMED_METRICS.iter().find(|(old, _)| *old == name) {
-        return Some(format!("Deprecated: the same as sqlrep_{current}"));
-    }
     let matches_name = |known: &str| match known.split_once('*') {
         Some((start, end)) => name.starts_with(start) && name.ends_with(end),
         None => name == known,
     };
-    let known = all_metrics().find(|(known, _)| matches_name(known));
-    known.map(|(_, help)| help.to_owned())
+    let known = METRICS.iter().find(|(known, _)| matches_name(known));
+    known.map(|(_, help)| (*help).to_owned())
 }
 
 #[cfg(test)]
@@ -204,7 +178,7 @@ mod tests {
     fn documentation_lists_the_same_metrics() {
         let page = include_str!("../../../docs/reference/metrics.md");
         let row = |(name, help): (&str, &str)| format!("| `sqlrep_{name}` | {help} |");
-        let rows: Vec<String> = all_metrics().map(row).collect();
+        let rows: Vec<String> = METRICS.iter().copied().map(row).collect();
         assert!(
             page.ends_with(&(rows.join("\n") + "\n")),
             "{}",

@@ -57,7 +57,7 @@ use crate::{BenchError, Report};
 use nodes::{Cluster, NODES, Nodes};
 use sqlrep_env::Env;
 use sqlrep_node::Mode;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
@@ -87,18 +87,12 @@ pub enum Part {
     Rolling,
     /// Restart of a node with a large database.
     Restart,
-    /// No longer measures anything. If [`HttpBench::other`] is set, the report explains how to
-    /// compare two builds.
-    Releases,
 }
 
 /// Configuration of the HTTP benchmarks.
 pub struct HttpBench {
     /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
-    /// Path of another `sqlrep` binary. It is never run, and appears only in the notice that
-    /// [`Part::Releases`] reports.
-    pub other: Option<PathBuf>,
     /// An empty directory on the disk under test.
     pub folder: PathBuf,
     /// The source of time, randomness and threads.
@@ -128,7 +122,6 @@ impl HttpBench {
     pub fn new(program: PathBuf, folder: PathBuf, env: Env) -> Self {
         Self {
             program,
-            other: None,
             folder,
             env,
             mode: Mode::Statement,
@@ -211,27 +204,8 @@ pub fn http(
         Part::Kills => on_result(runtime.block_on(kills::kills(bench))?),
         Part::Rolling => on_result(runtime.block_on(rolling::rolling(bench))?),
         Part::Restart => on_result(runtime.block_on(restart::restart(bench))?),
-        Part::Releases => {
-            if let Some(other) = &bench.other {
-                on_result(comparison_notice(other));
-            }
-        }
     }
     Ok(())
-}
-
-/// Returns a report without figures that explains how to compare this build with `other`.
-fn comparison_notice(other: &Path) -> Report {
-    Report {
-        title: format!(
-            "--beside and --only releases no longer measure anything; to compare two builds, run \
-             `sqlrep bench http` and `{} bench http` with the same options",
-            other.display()
-        ),
-        rounds: 0,
-        left_out: Vec::new(),
-        rows: Vec::new(),
-    }
 }
 
 /// Creates the single-threaded runtime for the load generator. Baselines run on the same thread,
@@ -241,22 +215,4 @@ pub(crate) fn runtime() -> Result<Runtime, BenchError> {
         .enable_all()
         .build()
         .map_err(BenchError::Runtime)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn releases_part_only_explains_how_to_compare_builds() {
-        let mut bench = HttpBench::new("new".into(), "unused".into(), Env::real());
-        let mut reports = Vec::new();
-        http(&bench, Part::Releases, &mut |report| reports.push(report)).unwrap();
-        assert_eq!(reports, []);
-        bench.other = Some("old".into());
-        http(&bench, Part::Releases, &mut |report| reports.push(report)).unwrap();
-        let text = reports[0].to_string();
-        assert!(text.contains("`old bench http`"), "{text}");
-        assert_eq!(text.lines().count(), 1, "{text}");
-    }
 }

@@ -121,9 +121,6 @@ pub(crate) struct RawResponse {
     /// Whether the response has the `x-sqlrep-outcome` header, in which case an error in its body
     /// means that the outcome is unknown.
     pub(crate) unknown: bool,
-    /// Whether the response has the `x-sqlrep-level` header, with which a node confirms that it has
-    /// applied the `level` parameter of a Hrana request.
-    pub(crate) has_level: bool,
 }
 
 /// The TLS configuration and credentials of a client.
@@ -354,13 +351,11 @@ impl Client {
         };
         let response = self.send_to_any(request, Self::failed_write)?;
         let unknown = response.headers().contains_key("x-sqlrep-outcome");
-        let has_level = response.headers().contains_key("x-sqlrep-level");
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
         Ok(RawResponse {
             status,
             text,
             unknown,
-            has_level,
         })
     }
 

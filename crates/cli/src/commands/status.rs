@@ -252,25 +252,13 @@ fn node_lines(status: &Value, units: Units) -> String {
         ("directory", one("/store/dir")),
         ("uptime", units.duration(one("/node/uptime"))),
     ];
-    let problems = [
-        ("out of service", "/sqlrep/out_of_service"),
-        ("suspected", "/sqlrep/suspected"),
-        ("disk full", "/sqlrep/disk_full"),
-    ];
-    let problems = problems.map(|(name, pointer)| (name, one(pointer)));
-    let problems = problems.iter().filter(|(_, why)| why != "-");
-    // The list of problems has all of these, but earlier releases lack it.
-    let lacks_list = status.pointer("/sqlrep/problems").is_none();
     let backup = backup_state(&status["sqlrep"]["backup"]).map(|state| ("backup", state));
     let names = texts_at(status, "/extensions/names").join(", ");
     let extensions = (!names.is_empty()).then_some(("extensions", names));
-    let differences = texts_at(status, "/sqlrep/extensions/differences").into_iter();
-    let warnings: Vec<_> = differences.map(|text| ("warning", text)).collect();
     lines
         .iter()
         .chain(&backup)
         .chain(&extensions)
-        .chain(problems.chain(&warnings).filter(|_| lacks_list))
         .fold(String::new(), |mut text, (name, value)| {
             writeln!(text, "{name:<10} {value}").expect("writing to a String can't fail");
             text
@@ -325,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_shows_the_main_fields_and_any_problems() {
+    fn the_summary_shows_the_main_fields() {
         let status = json!({
             "build": {"version": "v10.2.6"},
             "sqlrep": {"version": "0.1.0"},
@@ -342,12 +330,6 @@ mod tests {
         assert!(text.contains("leader     2 at 127.0.0.1:4004\n"), "{text}");
         assert!(text.contains("committed 7, applied 6"), "{text}");
         assert!(text.contains("directory  -\n"), "{text}");
-        assert!(!text.contains("suspected"), "{text}");
-        let unhealthy = json!({"sqlrep": {"out_of_service": "page 7", "suspected": null}});
-        let text = node_lines(&unhealthy, Units::Exact);
-        assert!(text.ends_with("out of service page 7\n"), "{text}");
-        let listed = json!({"sqlrep": {"out_of_service": "page 7", "problems": []}});
-        assert!(!node_lines(&listed, Units::Exact).contains("page 7"));
     }
 
     #[test]

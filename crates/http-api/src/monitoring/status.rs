@@ -295,7 +295,6 @@ fn sqlrep_section(status: &Status, tls: Option<&Tls>) -> Value {
         "durable_index": index(status.log.durable),
         "purged_index": index(status.log.purged),
         "out_of_service": status.out_of_service,
-        "in_doubt": status.in_doubt,
         "suspected": status.in_doubt,
         "disk_full": full.then_some("the disk is full: no log entries are accepted until space is freed"),
         "checksum": format!("{:016x}", status.sqlite.checksum),

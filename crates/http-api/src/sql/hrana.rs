@@ -18,7 +18,7 @@ use sqlrep_hrana::HttpResponse as HranaResponse;
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Confirms the `level` parameter, which older releases ignore.
+/// Confirms the `level` parameter. The shell of release 0.1.7 warns if it is missing.
 const LEVEL: HeaderName = HeaderName::from_static("x-sqlrep-level");
 
 pub(crate) async fn handle<B>(

@@ -14,8 +14,7 @@ use sqlrep_disk::{Disk, DiskError};
 use sqlrep_env::{Clock, LatencyCounts, Moment, UnixMillis};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_service::{
-    Histogram, LogStatus, NodeStatus, NodeTls, RENAMED_METRICS, Role as ServiceRole, SqliteStatus,
-    Status,
+    Histogram, LogStatus, NodeStatus, NodeTls, Role as ServiceRole, SqliteStatus, Status,
 };
 use sqlrep_vfs::{Engine, PRAGMAS};
 use std::collections::BTreeMap;
@@ -213,7 +212,6 @@ impl NodeInfo {
                 "extension_differences",
                 size(self.extensions.difference_count()),
             ),
-            ("log_bytes", number(log.file_bytes)),
             ("key_table_bytes", number(status.key_bytes)),
             ("log_unsynced_bytes", size(status.unsynced_bytes)),
             ("log_syncs_total", number(log.syncs)),
@@ -247,9 +245,6 @@ impl NodeInfo {
         let acceptor = self.link_tls.as_ref().map(|tls| &tls.acceptor);
         let left = acceptor.and_then(|it| it.seconds_until_expiry(self.clock.wall()));
         metrics.extend(left.map(|left| ("node_certificate_expiry_seconds".to_owned(), left)));
-        for (old, new) in RENAMED_METRICS {
-            metrics.insert(old.to_owned(), metrics[new]);
-        }
         metrics
     }
 

@@ -172,13 +172,11 @@ fn reads_kills_and_restart_report_their_figures() {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn tls_and_users_report_figures_and_releases_prints_a_notice() {
-    let beside = format!("--beside={}", binary());
-    let run = bench(&["http", "--only=secured,releases", &beside]);
+fn tls_and_users_report_figures() {
+    let run = bench(&["http", "--only=secured"]);
     for expected in [
         "INSERT: over TLS / in the clear",
         "point SELECT, level weak: as a user / without users",
-        "no longer measure anything",
     ] {
         assert!(run.out.contains(expected), "{expected}: {}", run.out);
     }
@@ -212,10 +210,10 @@ fn growth_reports_each_size_and_writes_html() {
     let titles = reports.as_array().unwrap().iter();
     let titles: Vec<&str> = titles.map(|one| one["title"].as_str().unwrap()).collect();
     let wanted = [
-        "more rows of 100 bytes, statement mode, 3 nodes",
-        "larger rows, statement mode, 3 nodes",
-        "more rows of 100 bytes, statement mode, 5 nodes",
-        "larger rows, statement mode, 5 nodes",
+        "more rows of 100 bytes, page mode, 3 nodes",
+        "larger rows, page mode, 3 nodes",
+        "more rows of 100 bytes, page mode, 5 nodes",
+        "larger rows, page mode, 5 nodes",
     ];
     assert_eq!(titles, wanted);
     let rows = rows(&run);
@@ -357,9 +355,9 @@ fn network_delay_is_included_in_latency() {
 }
 
 #[test]
-fn embedded_benchmark_runs_in_page_mode() {
-    let run = bench(&["embedded", "--mode=page", "--only=node"]);
-    assert!(run.out.contains("page mode"), "{run:?}");
+fn embedded_benchmark_runs_in_statement_mode() {
+    let run = bench(&["embedded", "--mode=statement", "--only=node"]);
+    assert!(run.out.contains("statement mode"), "{run:?}");
 }
 
 #[test]

@@ -114,13 +114,13 @@ fn check_detects_divergence_and_the_diverged_node_is_repaired() {
     assert!(run.out.contains("replicas differ"), "{run:?}");
     until("the node suspects that it has diverged", || {
         let status = cluster.nodes[faulty].status();
-        let reported = &status["sqlrep"]["in_doubt"];
+        let reported = &status["sqlrep"]["suspected"];
         reported
             .as_str()
             .is_some_and(|why| why.contains("this node's checksum at entry"))
             .then_some(())
     });
-    assert!(metric(&cluster.nodes[faulty], "in_doubt") >= 1.0);
+    assert!(metric(&cluster.nodes[faulty], "suspected") >= 1.0);
     // In statement mode, the crash leaves entries after the last reset point, and replaying them
     // compares checksums. In page mode, it leaves no such entries.
     let compared = || metric(&cluster.nodes[faulty], "checksum_mismatches_total") >= 1.0;
@@ -141,7 +141,7 @@ fn check_detects_divergence_and_the_diverged_node_is_repaired() {
         (metric(&cluster.nodes[faulty], "state_repairs_total") >= 1.0).then_some(())
     });
     cluster.wait_until_ready();
-    assert!(metric(&cluster.nodes[faulty], "state_trials_total") >= 1.0);
+    assert!(metric(&cluster.nodes[faulty], "divergence_checks_total") >= 1.0);
     let log = cluster.nodes[faulty].stderr();
     for line in [
         "this node's state may have diverged; comparing it with the other nodes",

@@ -61,8 +61,8 @@ pub(crate) enum Benchmark {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ModeFlag {
-    /// Replication mode. Default: statement
-    #[arg(long, default_value = "statement", hide_default_value = true)]
+    /// Replication mode. Default: page
+    #[arg(long, default_value = "page", hide_default_value = true)]
     mode: Mode,
 }
 
@@ -174,10 +174,6 @@ pub(crate) struct HttpArguments {
     /// Run only these parts, separated by commas. Default: all
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
     pub(crate) only: Vec<HttpPart>,
-
-    /// Accepted for compatibility; the comparison with another build has been removed
-    #[arg(long, value_name = "PROGRAM")]
-    pub(crate) beside: Option<PathBuf>,
 
     /// Number of times that the leader is killed. Default: 20
     #[arg(long, default_value_t = 20, value_parser = rounds, hide_default_value = true)]
@@ -433,9 +429,6 @@ pub(crate) enum HttpPart {
     Restart,
     /// INSERTs with random keys into a growing table, for `--load-s`
     Sustained,
-    /// Accepted for compatibility; the comparison with another build has been removed
-    #[value(hide = true)]
-    Releases,
 }
 
 fn rounds(text: &str) -> Result<usize, String> {

@@ -236,7 +236,6 @@ fn run_http(
     on_report: &mut dyn FnMut(Report),
 ) -> Result<(), BenchError> {
     let bench = HttpBench {
-        other: arguments.beside.clone(),
         kills: arguments.kills,
         database_bytes: arguments.database_mb * 1_000_000,
         restart_load: Duration::from_secs(arguments.load_s),
@@ -253,7 +252,6 @@ fn run_http(
         (HttpPart::Kills, Part::Kills),
         (HttpPart::Rolling, Part::Rolling),
         (HttpPart::Restart, Part::Restart),
-        (HttpPart::Releases, Part::Releases),
     ];
     let wanted = |part| arguments.only.is_empty() || arguments.only.contains(&part);
     for (_, part) in all.into_iter().filter(|(part, _)| wanted(*part)) {

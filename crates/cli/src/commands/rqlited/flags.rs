@@ -122,12 +122,6 @@ pub(super) fn find(name: &str) -> Option<(&'static str, Type)> {
     Some((name, *kind))
 }
 
-/// Returns whether an earlier release accepted any value for this flag.
-pub(super) fn had_no_effect(name: &str) -> bool {
-    let mut flags = FLAGS.iter();
-    name == "auto-optimize-int" || flags.any(|flag| (flag.0, flag.2) == (name, Ignored))
-}
-
 /// Returns the text that `-help` prints.
 pub(super) fn help() -> String {
     let describe = |(name, kind, action): &(&str, Type, Action)| {

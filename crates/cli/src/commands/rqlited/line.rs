@@ -45,8 +45,6 @@ pub(super) struct Line {
     /// The flags that are set. As in rqlited, a flag with an empty text is not set.
     pub(super) values: BTreeMap<&'static str, Value>,
     pub(super) directory: String,
-    /// The error for an invalid value that the node can run without.
-    pub(super) dropped_value: Option<String>,
 }
 
 impl Line {
@@ -102,11 +100,9 @@ pub(super) fn parse(words: &[String]) -> Result<Parsed, String> {
             None => words.next().ok_or_else(missing)?,
         };
         let invalid = |expected| format!("invalid -{name} {text:?}: expected {expected}");
-        match parse_value(kind, text).map_err(invalid) {
-            Ok(Value::Text(text)) if text.is_empty() => drop(line.values.remove(name)),
-            Ok(value) => drop(line.values.insert(name, value)),
-            Err(why) if flags::had_no_effect(name) => line.dropped_value = Some(why),
-            Err(why) => return Err(why),
+        match parse_value(kind, text).map_err(invalid)? {
+            Value::Text(text) if text.is_empty() => drop(line.values.remove(name)),
+            value => drop(line.values.insert(name, value)),
         }
     }
     if line.has("version") {

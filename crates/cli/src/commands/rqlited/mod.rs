@@ -17,7 +17,6 @@ use clap::Args;
 use flags::{Action, FLAGS};
 use line::{Line, Parsed};
 use rules::IsSetElsewhere;
-use std::path::Path;
 use std::time::Duration;
 
 /// A command line of `sqlrep node`.
@@ -73,27 +72,12 @@ fn is_set_elsewhere(flag: &str) -> bool {
     is_in_environment(flag) || is_in_environment("config")
 }
 
-/// Returns whether a sqlrep node has run in `directory`. The lock file remains when a node empties
-/// its directory to leave the cluster.
-fn was_used(directory: &Path) -> bool {
-    sqlrep_server::is_initialized(directory) || directory.join("lock").exists()
-}
-
 /// Translates rqlited's arguments to those of `sqlrep node`.
 fn translate(mut line: Line, elsewhere: IsSetElsewhere<'_>) -> Result<Translation, String> {
     rules::check_supported(&line)?;
-    let mut warnings = Vec::new();
-    if let Err(why) = rules::check(&line, elsewhere) {
-        // Earlier releases lack these checks, and an upgrade must not stop an existing node.
-        if !was_used(Path::new(&line.directory)) {
-            return Err(why);
-        }
-        warnings.push(format!(
-            "{why} (this is an error with a new data directory)"
-        ));
-    }
+    rules::check(&line, elsewhere)?;
     let default_id = rules::default_id(&line, elsewhere);
-    warnings.extend(rules::adapt(&mut line, elsewhere));
+    let mut warnings = rules::adapt(&mut line, elsewhere);
     let (mut flags, mut timeout) = (Vec::new(), None);
     for (name, _, action) in FLAGS {
         let Some(value) = line.values.get(name) else {

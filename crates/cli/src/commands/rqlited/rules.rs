@@ -106,9 +106,6 @@ pub(super) fn check_supported(line: &Line) -> Result<(), String> {
 
 /// Rejects a command line that rqlited rejects.
 pub(super) fn check(line: &Line, elsewhere: IsSetElsewhere<'_>) -> Result<(), String> {
-    if let Some(why) = &line.dropped_value {
-        return Err(why.clone());
-    }
     let first_set = |flags: &[&'static str]| flags.iter().copied().find(|flag| line.has(flag));
     for (flags, required) in REQUIREMENTS {
         if let Some(flag) = first_set(flags).filter(|_| !line.has(required) && !elsewhere(required))

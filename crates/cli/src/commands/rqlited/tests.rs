@@ -132,30 +132,6 @@ fn invalid_command_lines_are_rejected_with_the_cause() {
 }
 
 #[test]
-fn command_lines_of_earlier_releases_keep_working_on_their_directories() {
-    for (file, rqlited) in [
-        ("identity", "-raft-addr a:1 -join a:1,b:1,c:1"),
-        ("lock", "-raft-addr a:1 -join a:1,b:1,c:1"),
-        ("identity", "-disco-mode dns"),
-        ("identity", "-raft-reap-node-timeout 0s"),
-        ("identity", "-join-interval 5"),
-        ("identity", "-auto-optimize-int daily"),
-        ("identity", "-otlp-insecure"),
-        ("identity", "-otlp-endpoint http://a:1"),
-    ] {
-        let directory = tempfile::tempdir().unwrap();
-        let line = format!("{rqlited} {}", directory.path().display());
-        let error = translate_alone(&line).unwrap_err();
-        std::fs::write(directory.path().join(file), "").unwrap();
-        let translation = translate_alone(&line).unwrap();
-        assert!(translation.warnings[0].contains(&error), "{rqlited}");
-        let checked = node::check(&node_command(&translation.flags));
-        assert_eq!(checked, Ok(()), "{rqlited}");
-        assert!(translate_alone(&format!("-fk=maybe {line}")).is_err());
-    }
-}
-
-#[test]
 fn node_without_a_raft_address_has_rqliteds_default_id() {
     let id = |line, is_set| translate_with(line, &|_| is_set).unwrap().default_id;
     assert_eq!(id("d", false), Some("localhost:4002"));

@@ -92,7 +92,6 @@ pub(super) struct Connection<L> {
     env: Env,
     stream: Stream,
     in_transaction: bool,
-    has_warned_about_level: bool,
 }
 
 impl<L: Link> Connection<L> {
@@ -102,7 +101,6 @@ impl<L: Link> Connection<L> {
             env,
             stream: Stream::New,
             in_transaction: false,
-            has_warned_about_level: false,
         }
     }
 
@@ -230,13 +228,6 @@ impl<L: Link> Connection<L> {
         }
         check(&response)?;
         let reply = Reply::parse(&response.text)?;
-        if level != Level::Weak && !response.has_level && !self.has_warned_about_level {
-            self.has_warned_about_level = true;
-            self.link.warn(
-                "this node runs an older release, which ignores the shell's consistency level; it \
-                 reads at weak on the leader, linearizable on a follower and none on a read replica",
-            );
-        }
         self.stream = Stream::Ready(reply.baton);
         self.in_transaction = reply.in_transaction;
         Ok(reply.result)

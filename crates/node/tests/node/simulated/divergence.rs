@@ -217,7 +217,7 @@ fn repair_transfers_only_the_pages_that_differ() {
             };
             let pages = nodes[0].status().metrics["store_pages"];
             assert!(pages > 200.0, "{pages} pages");
-            let skipped = sum("snapshot_spared_pages_total");
+            let skipped = sum("snapshot_skipped_pages_total");
             let bytes = sum("snapshot_sent_bytes_total");
             assert!(skipped >= pages - 8.0, "{skipped} of {pages} pages");
             assert!(bytes < 9.0 * 4096.0, "{bytes} bytes for {pages} pages");

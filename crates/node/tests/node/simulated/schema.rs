@@ -9,9 +9,10 @@
 use super::mode::test_in_both_modes;
 use super::world::{World, simulated};
 use serde_json::json;
+use sqlrep_connection::{Connection, ConnectionError, Connector, Options, Rows, State};
 use sqlrep_env::{Entropy, SimulatedEntropy};
-use sqlrep_hrana::{Connection, Hrana, Limits, Rights};
-use sqlrep_sql::Value;
+use sqlrep_hrana::{Hrana, Limits, Rights};
+use sqlrep_sql::{Statement, Value};
 use sqlrep_vfs::rusqlite;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -133,7 +134,8 @@ impl Mix<'_> {
     /// Runs a statement on both databases and compares the results. Returns whether it succeeded.
     async fn run(&mut self, sql: &str) -> bool {
         self.history += &format!("{sql}\n");
-        let actual = Box::pin(self.connection.run(sql, Vec::new())).await;
+        self.connection.start_request(true);
+        let actual = Box::pin(self.connection.run(Statement::text(sql), Rows::Keep)).await;
         match (actual, run_reference(&self.reference, sql)) {
             (Ok(actual), Ok(expected)) => {
                 let columns = actual.columns.into_iter();
@@ -144,7 +146,7 @@ impl Mix<'_> {
                 assert_eq!(actual.normalize(), expected.normalize(), "{}", self.history);
                 true
             }
-            (Err(sqlrep_hrana::HranaError::Sql(actual)), Err(expected)) => {
+            (Err(ConnectionError::Sql(actual)), Err(expected)) => {
                 let is_same = expected.to_string().starts_with(&actual.message);
                 assert!(is_same, "{actual} instead of {expected}:\n{}", self.history);
                 false
@@ -157,7 +159,8 @@ impl Mix<'_> {
     async fn describe(&mut self, sql: &str) -> bool {
         self.history += &format!("describe {sql}\n");
         let expected = self.reference.prepare(sql).map(|one| columns(&one)).ok();
-        let compiled = Box::pin(self.connection.compile(sql)).await;
+        self.connection.start_request(true);
+        let compiled = Box::pin(self.connection.describe(sql)).await;
         assert_eq!(compiled.is_ok(), expected.is_some(), "{}", self.history);
         // Only HTTP streams return the columns, and they don't see this connection's transaction.
         if self.connection.is_autocommit() {
@@ -186,7 +189,7 @@ impl Mix<'_> {
             0..3 => {
                 let text = self.pick(&SCHEMA_CHANGES).replace('#', &number.to_string());
                 let mut succeeded = true;
-                for sql in sqlrep_hrana::statements(&text) {
+                for sql in sqlrep_connection::statements(&text) {
                     succeeded &= self.run(sql).await;
                 }
                 ("schema change", succeeded)
@@ -216,13 +219,16 @@ async fn run_seed(seed: u64) -> BTreeMap<&'static str, u32> {
     let node = World::with_size(seed, 1).ready().await.remove(0);
     let names = Arc::new(SimulatedEntropy::new(seed));
     let hrana = Hrana::new(node.database(), node.admin(), names, Limits::default());
+    let limits = sqlrep_connection::Limits::default();
+    let connector = Connector::new(node.database(), node.admin(), limits);
+    let state = State::default().with_foreign_keys(false);
     let reference = rusqlite::Connection::open_in_memory().unwrap();
     reference
         .pragma_update(None, "foreign_keys", false)
         .unwrap();
     let mut mix = Mix {
         hrana: &hrana,
-        connection: hrana.connect(false),
+        connection: connector.connect(state, Options::default()),
         reference,
         entropy: SimulatedEntropy::new(!seed),
         history: format!("seed {seed}\n"),

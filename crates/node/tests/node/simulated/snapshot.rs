@@ -107,7 +107,7 @@ fn lagging_follower_receives_only_changed_pages() {
         let bytes = metric(from, "snapshot_sent_bytes_total");
         let changed = 4.0 * 100_000.0;
         assert!(bytes > changed && bytes < 1.2 * changed, "{bytes} bytes");
-        let skipped = metric(from, "snapshot_spared_pages_total");
+        let skipped = metric(from, "snapshot_skipped_pages_total");
         assert!(skipped > 0.85 * pages, "{skipped} of {pages} pages");
         let count = rows(to, "SELECT count(*) FROM t", ReadLevel::None).await;
         assert_eq!(count.unwrap(), [[Value::Integer(initial_rows)]]);

@@ -73,7 +73,6 @@ impl Link for MockLink {
             status: StatusCode::from_u16(status).unwrap(),
             text,
             unknown: false,
-            has_level: false,
         })
     }
 
