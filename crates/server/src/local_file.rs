@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
@@ -150,13 +151,7 @@ pub(crate) fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
         (true, false) => ("vfs=unix-none", true),
         (false, _) => ("immutable=1", false),
     };
-    let escape = |byte: &u8| format!("%{byte:02X}");
-    let path: String = file
-        .as_os_str()
-        .as_encoded_bytes()
-        .iter()
-        .map(escape)
-        .collect();
+    let path = percent_encode(file.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC);
     let uri = format!("file:{path}?{parameter}");
     let sqlite = Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI)?;
     sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;

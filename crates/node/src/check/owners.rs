@@ -5,13 +5,13 @@
 //! walked separately, and the owner of a page that is never reached remains unknown. The result
 //! only helps operators assess what was lost; nothing else depends on it.
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use sqlrep_disk::{Disk, OpenMode};
 use sqlrep_file_format::header::FREELIST_TRUNK;
 use sqlrep_file_format::page::{freelist_leaves, next_page, u32_at};
 use sqlrep_store::{Inspection, PageNumber};
 use sqlrep_vfs::rusqlite::{Connection, OpenFlags, Result};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 use std::path::Path;
 
 /// A description of each page's owner, by page number.
@@ -84,16 +84,8 @@ fn walk(
 fn immutable(path: &Path) -> String {
     // Fall back to the relative path if it cannot be made absolute.
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let mut uri = "file:".to_owned();
-    for byte in path.as_os_str().as_encoded_bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' | b'-' | b'_' => {
-                uri.push(char::from(*byte));
-            }
-            other => write!(uri, "%{other:02X}").expect("writing to a String cannot fail"),
-        }
-    }
-    uri + "?mode=ro&immutable=1"
+    let path = percent_encode(path.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC);
+    format!("file:{path}?mode=ro&immutable=1")
 }
 
 /// Records the damaged pages on the freelist. Stops at a damaged trunk page.

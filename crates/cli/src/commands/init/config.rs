@@ -8,6 +8,7 @@ use crate::commands::node::HTTP_PORT;
 use crate::flags::address::Address;
 use std::path::Path;
 use toml::Table;
+use toml_edit::DocumentMut;
 
 pub(super) const CONFIG: &str = "sqlrep.toml";
 
@@ -66,16 +67,17 @@ impl Config {
 
     pub(super) fn read(directory: &Path) -> Result<Self, String> {
         let path = directory.join(CONFIG);
-        // The parser's full message quotes the line, which may contain a password.
-        let invalid =
-            |error: toml::de::Error| format!("invalid {}: {}", path.display(), error.message());
-        read_file(&path)?.parse().map(Self).map_err(invalid)
+        let parsed = read_file(&path)?.parse::<Table>();
+        parsed
+            .map(Self)
+            .map_err(|error| invalid(&path, error.message()))
     }
 
     /// Stores the changes since [`read`](Self::read), and keeps the operator's comments.
     pub(super) fn update(&self, directory: &Path) -> Result<(), String> {
         let path = directory.join(CONFIG);
-        files::replace(&path, &edit(&read_file(&path)?, &self.0))
+        let edited = edit(&read_file(&path)?, &self.0).map_err(|why| invalid(&path, &why))?;
+        files::replace(&path, &edited)
     }
 
     pub(super) fn set(&mut self, key: &str, value: impl Into<toml::Value>) {
@@ -92,22 +94,30 @@ impl Config {
     }
 }
 
-/// Returns a text with the keys of `wanted`, and with as many lines of `old` as possible.
-fn edit(old: &str, wanted: &Table) -> String {
-    let is_outdated = |line: &str| {
-        let entries = line.parse::<Table>().unwrap_or_default();
-        (entries.iter()).any(|(key, value)| wanted.get(key) != Some(value))
-    };
-    let kept = Vec::from_iter(old.lines().filter(|line| !is_outdated(line))).join("\n");
-    let present = kept.parse::<Table>().unwrap_or_default();
-    let mut added = wanted.clone();
-    added.retain(|key, _| !present.contains_key(key));
-    let edited = format!("{kept}\n{added}");
-    // An outdated value that spans several lines can't be removed in this way.
-    match edited.parse::<Table>() {
-        Ok(result) if result == *wanted => edited,
-        _ => wanted.to_string(),
+/// Describes a syntax error. `why` must not be the parser's full message, which quotes a line that
+/// may contain a password.
+fn invalid(path: &Path, why: &str) -> String {
+    format!("invalid {}: {why}", path.display())
+}
+
+/// Returns `old` with the keys and values of `wanted`. The other lines stay as they are.
+fn edit(old: &str, wanted: &Table) -> Result<String, String> {
+    let current: Table = toml::from_str(old).map_err(|error| error.message().to_owned())?;
+    let mut document = parse_document(old)?;
+    document.retain(|key, _| wanted.contains_key(key));
+
+    let mut changed = wanted.clone();
+    changed.retain(|key, value| current.get(key) != Some(value));
+    for (key, value) in parse_document(&changed.to_string())?.iter() {
+        // Unlike an insertion, an assignment keeps the comment above an existing key.
+        document[key] = value.clone();
     }
+    Ok(document.to_string())
+}
+
+fn parse_document(text: &str) -> Result<DocumentMut, String> {
+    let parsed = text.parse::<DocumentMut>();
+    parsed.map_err(|error| error.message().to_owned())
 }
 
 #[cfg(test)]
@@ -117,10 +127,10 @@ mod tests {
     #[test]
     fn an_edit_keeps_comments_and_never_an_outdated_value() {
         let wanted: Table = "a = 1\nc = 4\nd = 5".parse().unwrap();
+        let old = "# Why\r\na = 1 # Because\r\nb = [\r\n2]\r\n# Above\r\nc = 3";
         assert_eq!(
-            edit("# Why\r\na = 1 # Because\r\nb = 2\r\nc = 3", &wanted),
-            "# Why\na = 1 # Because\nc = 4\nd = 5\n"
+            edit(old, &wanted).unwrap(),
+            "# Why\na = 1 # Because\n# Above\nc = 4\nd = 5\n"
         );
-        assert_eq!(edit("a = 1\nb = [\n2]", &wanted), wanted.to_string());
     }
 }

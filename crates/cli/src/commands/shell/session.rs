@@ -19,6 +19,7 @@ use crate::commands::files::FileError;
 use crate::commands::{files, status};
 use crate::output::readable::Units;
 use crate::output::terminal;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rusqlite::types::Value;
 use sqlrep_env::Clock;
 use sqlrep_lexer::terminator;
@@ -104,7 +105,7 @@ impl Node for Connection<Client> {
         }
         let path = format!(
             "/db/backup?fmt=sql&tables={}",
-            percent_encode(&tables.join(","))
+            utf8_percent_encode(&tables.join(","), NON_ALPHANUMERIC)
         );
         let name = Path::new("the dump");
         files::download(self.link(), &path, &mut out, name)?;
@@ -122,17 +123,6 @@ impl Node for Connection<Client> {
     fn import(&mut self, import: &Import) -> Result<(), ShellError> {
         import.run(self)
     }
-}
-
-/// Percent-encodes text for the query string of a URL.
-fn percent_encode(text: &str) -> String {
-    let escaped = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b',' | b'_' | b'-' | b'.' => {
-            char::from(byte).to_string()
-        }
-        other => format!("%{other:02X}"),
-    };
-    text.bytes().map(escaped).collect()
 }
 
 /// The state of a shell.
