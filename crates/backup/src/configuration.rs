@@ -23,12 +23,14 @@ const SCHEMA: &str = "\
 CREATE TABLE settings (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE users (name TEXT PRIMARY KEY, record BLOB NOT NULL) WITHOUT ROWID;";
 
-/// The settings that were added after release 0.1.5, with the value that selects its behavior. A
-/// release can't restore a setting that it doesn't know, so a backup omits these values.
-const IMPLIED: [(&str, &str); 3] = [
-    ("backup_retention", ""),
-    ("driver_drop_keeps_rows", "false"),
-    ("key_expiry_by_age", "false"),
+/// The setting that a cluster has once all of its members run release 0.1.8 or later.
+const RETENTION: &str = "backup_retention";
+
+/// The settings that a cluster gets with that upgrade, and that a new cluster has from the start.
+const SAFE_DEFAULTS: [&str; 3] = [
+    "driver_drop_keeps_rows",
+    "key_expiry_by_age",
+    "writers_wait",
 ];
 
 /// What a cluster replicates besides its databases.
@@ -41,20 +43,21 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Removes the values that a backup doesn't store.
+    /// Removes an unset retention, with which release 0.1.7 couldn't restore the backup.
     #[must_use]
-    pub fn without_implied_settings(mut self) -> Self {
+    pub fn without_unset_retention(mut self) -> Self {
         self.settings
-            .retain(|name, value| !IMPLIED.contains(&(name.as_str(), value.as_str())));
+            .retain(|name, value| name != RETENTION || !value.is_empty());
         self
     }
 
-    /// Adds the values that a backup doesn't store.
+    /// Returns what a new cluster restores. If the backup is from before an upgrade to 0.1.8, the
+    /// new cluster keeps its safe defaults, as the old one would have got them.
     #[must_use]
-    pub fn with_implied_settings(mut self) -> Self {
-        for (name, value) in IMPLIED {
-            let setting = self.settings.entry(name.to_owned());
-            setting.or_insert_with(|| value.to_owned());
+    pub fn upgraded(mut self) -> Self {
+        if !self.settings.contains_key(RETENTION) {
+            self.settings
+                .retain(|name, _| !SAFE_DEFAULTS.contains(&name.as_str()));
         }
         self
     }
@@ -188,6 +191,32 @@ mod tests {
     use super::*;
     use crate::store::DirectoryStore;
     use crate::{BackupKey, generate_age_key};
+
+    #[test]
+    fn only_a_backup_from_before_the_upgrade_gets_the_safe_defaults() {
+        let restored = |retention: &str| {
+            let settings = [
+                (RETENTION, retention),
+                ("foreign_keys", "false"),
+                ("writers_wait", "false"),
+            ];
+            let saved = Configuration {
+                settings: settings
+                    .map(|(name, value)| (name.into(), value.into()))
+                    .into(),
+                users: BTreeMap::new(),
+            };
+            Vec::from_iter(
+                saved
+                    .without_unset_retention()
+                    .upgraded()
+                    .settings
+                    .into_keys(),
+            )
+        };
+        assert_eq!(restored(""), ["foreign_keys"]);
+        assert_eq!(restored("1h"), [RETENTION, "foreign_keys", "writers_wait"]);
+    }
 
     #[tokio::test]
     async fn the_newest_configuration_counts_and_needs_the_key() {

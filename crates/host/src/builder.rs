@@ -217,6 +217,8 @@ impl Builder {
         let (id_sender, stored_id) = watch::channel(identity.cluster);
         let writer = IdentityWriter::start(&*env.executor, disk.clone(), identity, Clone::clone);
         tasks.spawn(alarm.watch(store_cluster_id(cluster, writer, id_sender)));
+        let upgrade = key_expiry::turn_on_after_upgrade(member.clone(), tcp.clone());
+        tasks.spawn(alarm.watch(upgrade));
         let (sender, standing) = watch::channel(None);
         let rivals = RivalWatch::new(&member, &tcp, disk, env);
         tasks.spawn(alarm.watch(enter_and_watch(rivals, plan, stored_id, sender)));

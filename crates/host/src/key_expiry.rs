@@ -5,28 +5,67 @@ use crate::{Host, HostError};
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use sqlrep_core::{NodeId, PeerService, StateMachine};
+use sqlrep_core::{Member, NodeId, PeerService, StateMachine};
+use sqlrep_transport_tcp::TcpTransport;
+use std::sync::Arc;
+use std::time::Duration;
 
 const NAME: &str = "key_expiry_by_age";
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Decodes the cluster settings, which are a JSON object.
 pub(crate) fn decode(settings: &[u8]) -> Result<Map<String, Value>, HostError> {
     serde_json::from_slice(settings).map_err(HostError::state)
 }
 
-pub(crate) fn is_on(settings: &[u8]) -> bool {
-    decode(settings).is_ok_and(|settings| settings.get(NAME) == Some(&Value::Bool(true)))
+/// Returns the value of the setting, or `None` if a cluster of an earlier release has none.
+pub(crate) fn choice(settings: &[u8]) -> Option<bool> {
+    decode(settings).ok()?.get(NAME)?.as_bool()
 }
 
-/// Returns `settings` with the setting turned on or off. It is omitted if it is off.
+/// Returns `settings` with the setting turned on or off.
 pub(crate) fn switched(settings: &[u8], on: bool) -> Result<String, HostError> {
     let mut settings = decode(settings)?;
-    if on {
-        settings.insert(NAME.to_owned(), true.into());
-    } else {
-        settings.retain(|name, _| name != NAME);
-    }
+    settings.insert(NAME.to_owned(), on.into());
     Ok(Value::Object(settings).to_string())
+}
+
+/// Turns the setting on in a cluster that has no value for it. The leader does so once every member
+/// runs this release, because the previous one doesn't record that the setting was turned off.
+pub(crate) async fn turn_on_after_upgrade<M: StateMachine>(
+    member: Member<M>,
+    tcp: Arc<TcpTransport>,
+) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let status = member.status();
+        if !status.caught_up {
+            continue;
+        }
+        if choice(&status.settings).is_some() {
+            return;
+        }
+
+        let is_upgraded = |node: &NodeId| {
+            *node == status.node || tcp.capabilities_of(*node).is_some_and(|peer| peer.key_ages)
+        };
+        if status.leader == Some(status.node)
+            && status.members.keys().all(is_upgraded)
+            && let Err(error) = change(&member, status.settings, true).await
+        {
+            tracing::info!(%error, "failed to turn on {NAME}; retrying");
+        }
+    }
+}
+
+async fn change<M: StateMachine>(
+    member: &Member<M>,
+    from: Bytes,
+    on: bool,
+) -> Result<(), HostError> {
+    let to = switched(&from, on)?.into();
+    Ok(member.change_settings(from, to, WAIT_MAX).await?)
 }
 
 /// Tells `core` the setting. Hosts have no requests of their own.
@@ -46,14 +85,14 @@ impl PeerService for Service {
     }
 
     fn expires_keys_by_age(&self, settings: &[u8]) -> bool {
-        is_on(settings)
+        choice(settings) == Some(true)
     }
 }
 
 /// Idempotency keys.
 impl<M: StateMachine> Host<M> {
-    /// Changes the cluster setting `key_expiry_by_age`, which is on in a new cluster. In a cluster
-    /// that release 0.1.6 has formed, turn it on once all nodes are upgraded.
+    /// Changes the cluster setting `key_expiry_by_age`, which is on in a new cluster. An older
+    /// cluster turns it on once all nodes are upgraded, unless this method has turned it off.
     ///
     /// A key normally lasts for a million log entries. If the keys and their replies exceed 192 MiB
     /// before that, this setting lets those expire that are older than five minutes. Without it,
@@ -65,11 +104,10 @@ impl<M: StateMachine> Host<M> {
     /// Fails if another change comes first, or if there is no majority.
     pub async fn set_key_expiry_by_age(&self, on: bool) -> Result<(), HostError> {
         let from = self.settings().await?;
-        if is_on(&from) == on {
+        if choice(&from) == Some(on) {
             return Ok(());
         }
-        let to = switched(&from, on)?.into();
-        Ok(self.member.change_settings(from, to, WAIT_MAX).await?)
+        change(&self.member, from, on).await
     }
 }
 
@@ -82,7 +120,8 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         assert_eq!(switched(b"{}", true).unwrap(), ON);
-        assert_eq!(switched(ON.as_bytes(), false).unwrap(), "{}");
+        let off = switched(ON.as_bytes(), false).unwrap();
+        assert_eq!(off, r#"{"key_expiry_by_age":false}"#);
     }
 
     #[cfg(feature = "sql")]

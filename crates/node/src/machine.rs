@@ -1,7 +1,7 @@
 //! A state machine that dispatches to the cluster's replication mode, which is selected when the
 //! data directory is opened. Higher layers use only this type.
 
-use crate::settings::{SharedSettings, StoredSettings};
+use crate::settings::{ClusterSettings, SharedSettings};
 use crate::{Mode, NodeError};
 use bytes::Bytes;
 use sqlrep_core::{
@@ -302,12 +302,12 @@ impl sqlrep_replica::Mode for Machine {
     }
 
     fn takes(&self, settings: &[u8]) -> bool {
-        let theirs = StoredSettings::decode(settings);
+        let theirs = ClusterSettings::decode(settings);
         theirs.is_ok_and(|theirs| self.shared_settings.get().allows(&theirs))
     }
 
     fn configure(&self, settings: &[u8]) -> Result<(), MachineError> {
-        let settings = StoredSettings::decode(settings)
+        let settings = ClusterSettings::decode(settings)
             .map_err(|error: NodeError| MachineError::new(error, Retry::Useless))?;
         let named_machines = self.named_machines.lock();
         either!(kind of self, it => it.set_settings(&settings.sql));

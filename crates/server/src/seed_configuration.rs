@@ -37,7 +37,7 @@ pub(crate) async fn read(options: &ServerOptions) -> Result<Option<Configuration
         }
         saved => saved?,
     };
-    let Some(mut saved) = saved.map(Configuration::with_implied_settings) else {
+    let Some(mut saved) = saved.map(Configuration::upgraded) else {
         tracing::warn!(
             "the backup has no settings or users; repeat any changes that were made to them"
         );

@@ -24,7 +24,7 @@ impl<M: StateMachine> Grants<M> {
         let (raft, shared) = (&self.raft, &self.raft.shared);
         let arrived = shared.state.lease_clock.now();
         let term = raft.leader_term()?;
-        if !shared.gate.may_grant(holder, term) || !self.is_supported(holder) {
+        if !shared.gate.may_grant(holder, term) || !raft.members().peers.contains_key(&holder) {
             return None;
         }
         // The round renews the promises of a quorum, whatever the interval of heartbeats is.

@@ -31,7 +31,7 @@ pub use replace::replace;
 #[cfg(feature = "sql")]
 pub use sql::{
     common_rules, follow_rules, follow_sql_memory, handle_read_failure, oldest_known_rules,
-    oldest_peer_rules, read_on_worker,
+    oldest_peer_rules, read_on_worker, transaction_pages_default,
 };
 pub use superseded::{RivalWatch, SUPERSEDED, check_not_superseded, clear_superseded};
 #[cfg(feature = "sql")]

@@ -3,11 +3,20 @@
 
 use sqlrep_core::{Member, ReadError, StateMachine};
 use sqlrep_replica::{QueryJob, Readers, Replica, ReplicaError};
-use sqlrep_sql::{ReadLimits, Reply, Request, Rules};
+use sqlrep_sql::{ReadLimits, Reply, Request, Rules, SqlSettings};
 use sqlrep_statement_sm::StatementMachine;
 use sqlrep_transport_tcp::{Capabilities, TcpTransport};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
+
+/// Returns a new cluster's `transaction_pages_max`, which allows 2 GiB with the default page size.
+/// Larger pages get the same size, which fits in the spill file, unless the first release allowed
+/// more.
+#[must_use]
+pub fn transaction_pages_default(page_bytes: u32) -> u32 {
+    let first_release = SqlSettings::default().transaction_pages_max;
+    first_release.max((2 << 30) / page_bytes.max(4096))
+}
 
 /// Returns the rules of the previous release, below which the handshake admits no node. Tests of
 /// earlier rules lower this floor with `own`.

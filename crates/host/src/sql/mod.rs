@@ -12,9 +12,11 @@ pub use mode::SqlMode;
 use crate::directory::{Directory, Kind};
 use crate::host::{WAIT_MAX, parse_key};
 use crate::{Builder, Host, HostError, duties, key_expiry};
+use bytes::Bytes;
 use sqlrep_core::{IdempotencyKey, MemberError, WriteError};
 use sqlrep_sql::binding::{Params, bind};
 use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, Rows, Rules, SqlSettings};
+use sqlrep_store::PageSize;
 use sqlrep_transport_tcp::Capabilities;
 use tokio::time::Instant;
 
@@ -57,7 +59,7 @@ impl Builder {
         let kind = Kind {
             mode: M::NAME,
             settings: machine::encode_settings(&SqlSettings::default()),
-            complete_settings: duties::with_machine_time_zone,
+            complete_settings: genesis_settings,
             engine: (engine.source_id, engine.fingerprint),
             capabilities,
             request_bytes_max: REQUEST_BYTES_MAX,
@@ -75,6 +77,15 @@ impl Builder {
         duties::follow_sql_memory(mode.replica(), &host.member, tcp);
         Ok(host)
     }
+}
+
+/// Completes the settings on which the founders have agreed. Those stay as in release 0.1.7, so
+/// that both releases can form one cluster.
+fn genesis_settings(agreed: Bytes) -> Bytes {
+    let mut settings = key_expiry::decode(&agreed).expect("this host encoded the settings");
+    let pages = duties::transaction_pages_default(PageSize::DEFAULT.bytes());
+    settings.insert("transaction_pages_max".to_owned(), pages.into());
+    duties::with_machine_time_zone(serde_json::Value::Object(settings).to_string().into())
 }
 
 /// A SQLite database.
@@ -150,8 +161,8 @@ impl<M: SqlMode> Host<Sql<M>> {
     }
 
     /// Changes the SQL settings of the whole cluster, which start as [`SqlSettings::default`] with
-    /// the first founder's time zone. For example, `|settings| settings.foreign_keys = true`
-    /// enforces foreign keys.
+    /// the first founder's time zone and a limit of 2 GiB for a transaction. For example,
+    /// `|settings| settings.foreign_keys = true` enforces foreign keys.
     ///
     /// # Errors
     ///
@@ -173,7 +184,10 @@ impl<M: SqlMode> Host<Sql<M>> {
         }
         if new != old {
             let to = machine::encode_settings(&new);
-            let to = key_expiry::switched(to.as_bytes(), key_expiry::is_on(&from))?.into();
+            let to = match key_expiry::choice(&from) {
+                Some(on) => key_expiry::switched(to.as_bytes(), on)?.into(),
+                None => to.into(),
+            };
             self.member.change_settings(from, to, WAIT_MAX).await?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Writes with idempotency keys continue after their table was full.
 
-use crate::fixture::{Counter, Page, Site, test_with, until};
+use crate::fixture::{Counter, Page, Site, WAIT, test_with, until};
 use sqlrep_core::{KeyLimits, Settings, WriteError};
 use sqlrep_host::{Builder, Host, HostError, Retry};
 
@@ -50,7 +50,6 @@ async fn a_full_table_drains_in_a_new_cluster<C: Counter>() {
     assert_eq!(C::count(&host).await.unwrap(), 40);
 }
 
-/// A cluster of release 0.1.6 has the same settings as one in which the expiry is turned off.
 async fn the_expiry_can_be_turned_on_later<C: Counter>() {
     let site = Site::new(1);
     let first = start::<C>(site.node(0)).await;
@@ -76,4 +75,30 @@ async fn a_change_of_the_sql_settings_keeps_the_expiry() {
     for number in 1..=30 {
         add(&host, number).await;
     }
+}
+
+#[tokio::test]
+async fn a_cluster_without_the_setting_turns_the_expiry_on() {
+    let site = Site::new(1);
+    let host = start::<crate::fixture::Simple>(site.node(0)).await;
+    add(&host, 1).await;
+    let member = host.member();
+    let without = member.change_settings(member.status().settings, "{}".into(), WAIT);
+    without.await.unwrap();
+    host.stop().await.unwrap();
+
+    let host = start::<crate::fixture::Simple>(site.node(0)).await;
+    for number in 2..=40 {
+        add(&host, number).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_cluster_allows_transactions_as_large_as_a_nodes() {
+    let site = Site::new(1);
+    let host = start::<Page>(site.node(0)).await;
+    let mut pages = 0;
+    let read = host.change_settings(|settings| pages = settings.transaction_pages_max);
+    read.await.unwrap();
+    assert_eq!(u64::from(pages) * 4096, 2 << 30);
 }

@@ -4,7 +4,7 @@
 
 use super::authority::confirm_leadership;
 use super::manager::BackupManager;
-use crate::settings::StoredSettings;
+use crate::settings::ClusterSettings;
 use sqlrep_backup::configuration::{Configuration, ConfigurationFiles};
 use sqlrep_backup::salvage::is_loss;
 use sqlrep_backup::{BackupError, rotation};
@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 struct Stored {
     index: u64,
-    settings: Arc<StoredSettings>,
+    settings: Arc<ClusterSettings>,
     users: u64,
     /// The target of a rotation.
     key: Option<String>,
@@ -118,7 +118,7 @@ impl BackupManager {
                 .map(|(name, record)| (name.clone(), record.clone()))
                 .collect(),
         }
-        .without_implied_settings()
+        .without_unset_retention()
     }
 
     /// Returns `None` if the newest file is missing or damaged.

@@ -7,7 +7,7 @@
 //! Invariant: only the operator's change of the setting shortens the retention.
 
 use crate::peer::Peers;
-use crate::settings::{BACKUP_RETENTION, Retention, StoredSettings};
+use crate::settings::{BACKUP_RETENTION, ClusterSettings, Retention};
 use std::time::Duration;
 
 /// Timeout for one exchange with the other members.
@@ -25,7 +25,7 @@ impl RetentionChanges {
     /// Gives the cluster a retention if it has none, and makes it at least `minimum`. A retry is
     /// safe.
     pub(crate) async fn choose(&self, minimum: Option<Retention>) -> Result<(), String> {
-        let current = StoredSettings::decode(&self.peers.member.status().settings);
+        let current = ClusterSettings::decode(&self.peers.member.status().settings);
         let proposed = match current.map_err(|error| error.to_string())?.backup_retention {
             Some(_) => None,
             None => self.peers.survey_retention(STEP_MAX).await?,
@@ -42,7 +42,7 @@ impl RetentionChanges {
     ) -> Result<(), String> {
         let member = &self.peers.member;
         let from = member.status().settings;
-        let mut settings = StoredSettings::decode(&from).map_err(|error| error.to_string())?;
+        let mut settings = ClusterSettings::decode(&from).map_err(|error| error.to_string())?;
         let current = settings.backup_retention;
         let base = current.or(proposed.max(self.own));
         let Some(longest) = base.max(minimum).filter(|it| Some(*it) != current) else {

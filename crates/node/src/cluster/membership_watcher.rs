@@ -2,7 +2,7 @@
 
 use crate::directory::IdentityWriter;
 use crate::machine::{Machine, Member};
-use crate::settings::StoredSettings;
+use crate::settings::ClusterSettings;
 use crate::{Failure, Lineage};
 use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError};
 use sqlrep_host::duties::{ClusterWatch, RivalWatch, enter_cluster};
@@ -28,7 +28,7 @@ pub(crate) struct MembershipWatcher {
     /// The cluster ID stored in the data directory, or zero if there is none yet.
     pub(crate) stored_id: ClusterId,
     /// The settings stored in the data directory.
-    pub(crate) settings: StoredSettings,
+    pub(crate) settings: ClusterSettings,
     /// Whether the cluster has exactly two voters.
     pub(crate) has_two_voters: bool,
     /// Reports a failure that requires the process to exit.
@@ -62,7 +62,7 @@ impl MembershipWatcher {
         self.has_two_voters = has_two_voters;
     }
 
-    async fn store(&mut self, cluster: ClusterId, settings: StoredSettings) {
+    async fn store(&mut self, cluster: ClusterId, settings: ClusterSettings) {
         if self.stored_id != cluster || self.settings != settings {
             let new = settings.clone();
             let stored = self.identity_writer.store(move |identity| {
@@ -76,8 +76,8 @@ impl MembershipWatcher {
     /// Returns the cluster's settings. If they are incompatible with this node's, reports a fatal
     /// failure and returns `None`, because the node would otherwise diverge (safety rule 36:
     /// replies and failures).
-    fn check_settings(&self, cluster: &Cluster) -> Option<StoredSettings> {
-        let theirs = StoredSettings::decode(&cluster.settings);
+    fn check_settings(&self, cluster: &Cluster) -> Option<ClusterSettings> {
+        let theirs = ClusterSettings::decode(&cluster.settings);
         if let Ok(theirs) = theirs
             && self.settings.allows(&theirs)
         {
@@ -94,7 +94,7 @@ impl MembershipWatcher {
 pub(crate) async fn join_cluster(
     member: Member,
     plan: BootstrapPlan,
-    settings: StoredSettings,
+    settings: ClusterSettings,
     rivals: Option<RivalWatch<Machine>>,
     awaits_calls: bool,
     state: watch::Sender<JoinState>,
@@ -120,7 +120,7 @@ pub(crate) async fn join_cluster(
 
 /// Describes why this node failed to join. `core` treats settings as opaque, so this function has
 /// to work out which setting differs.
-fn describe_join_error(settings: &StoredSettings, error: &MemberError) -> String {
+fn describe_join_error(settings: &ClusterSettings, error: &MemberError) -> String {
     let named = match error {
         MemberError::Disagrees {
             with,

@@ -10,7 +10,7 @@ use super::admin_error;
 use crate::NodeError;
 use crate::directory::{Identity, IdentityWriter};
 use crate::peer::Peers;
-use crate::settings::{DEFAULT_ALIASES, SWITCHES, SharedSettings, StoredSettings, Values};
+use crate::settings::{ClusterSettings, DEFAULT_ALIASES, SWITCHES, SharedSettings, Values};
 use sqlrep_service::AdminError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,7 @@ impl SettingsChanges {
     ) -> Result<Values, AdminError> {
         let from = self.peers.member.status().settings;
         let rejected = |error: NodeError| AdminError::Refused(error.to_string());
-        let current = StoredSettings::decode(&from).map_err(rejected)?;
+        let current = ClusterSettings::decode(&from).map_err(rejected)?;
         let mut changed = current.with(values).map_err(rejected)?;
         let differences = changed.differences(&current);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
@@ -105,7 +105,7 @@ impl SettingsChanges {
         let values = Values::from([(DEFAULT_ALIASES.to_owned(), alias.to_owned())]);
         loop {
             let from = member.status().settings;
-            let current = StoredSettings::decode(&from).map_err(rejected)?;
+            let current = ClusterSettings::decode(&from).map_err(rejected)?;
             if current.databases || current.aliases().next().is_some() {
                 return Ok(());
             }
@@ -123,7 +123,7 @@ impl SettingsChanges {
     /// Fails if `settings` would hide a database from dqlite's clients.
     async fn check_aliases(
         &self,
-        settings: &StoredSettings,
+        settings: &ClusterSettings,
         wait_max: Duration,
     ) -> Result<(), AdminError> {
         let member = &self.peers.member;
@@ -175,6 +175,9 @@ impl SettingOptions {
                     warn_overridden(&differs.name, &differs.stands, &differs.asked);
                 }
             }
+            // A flag that keeps a safe default off must reach the cluster before the upgrade ends.
+            let is_undecided = |name: &String, _: &mut String| identity.settings.is_undecided(name);
+            options.pending.extend(given.extract_if(.., is_undecided));
         }
         given.retain(|name, _| SWITCHES.contains(&&**name));
         identity.switches = given;

@@ -12,8 +12,5 @@ pub(crate) fn leaves_time_zone_open(options: &NodeOptions) -> bool {
 /// Returns whether all founders adopt the zone of the genesis entry. An earlier release would stop.
 /// The founders have all probed each other, so their releases are known.
 pub(crate) fn founders_adopt_time_zone(peers: &Peers) -> bool {
-    let rules = switch_rules(LOCAL_TIME);
-    let founders = peers.member.status().members.into_keys();
-    let mut others = founders.filter(|node| *node != peers.node);
-    peers.rules_max >= rules && others.all(|node| peers.supports(node, rules))
+    peers.all_support(switch_rules(LOCAL_TIME))
 }

@@ -5,7 +5,7 @@
 //! data is just as old.
 
 use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers};
-use crate::settings::{SharedSettings, StoredSettings};
+use crate::settings::{ClusterSettings, SharedSettings};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sqlrep_async_impl::async_impl;
@@ -61,7 +61,7 @@ impl ClusterUsers {
     ) -> Result<(), UsersError> {
         let member = &self.peers.member;
         let from = member.status().settings;
-        let current = StoredSettings::decode(&from).map_err(unavailable)?;
+        let current = ClusterSettings::decode(&from).map_err(unavailable)?;
         let mut settings = current.clone();
         settings.has_users = true;
         settings.mark_reconfigured();

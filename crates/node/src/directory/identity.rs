@@ -1,6 +1,6 @@
 //! A node's view of the `identity` file, whose format belongs to [`IdentityFile`].
 
-use crate::settings::{StoredSettings, Values};
+use crate::settings::{ClusterSettings, Values};
 use crate::{Mode, NodeError};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_disk::Disk;
@@ -23,7 +23,7 @@ pub(crate) struct Identity {
     pub(crate) mode: Mode,
     pub(crate) cluster: ClusterId,
     pub(crate) proposed: ClusterId,
-    pub(crate) settings: StoredSettings,
+    pub(crate) settings: ClusterSettings,
     pub(crate) switches: Values,
 }
 
@@ -73,7 +73,7 @@ impl Identity {
             mode: file.mode.parse()?,
             cluster: file.cluster,
             proposed: file.proposed,
-            settings: StoredSettings::decode(file.settings.as_bytes())?,
+            settings: ClusterSettings::decode(file.settings.as_bytes())?,
         })
     }
 }
@@ -109,7 +109,7 @@ mod tests {
             mode: Mode::Statement,
             cluster: ClusterId(0),
             proposed: ClusterId(9),
-            settings: StoredSettings::default(),
+            settings: ClusterSettings::default(),
             switches: Values::new(),
         }
     }
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn switches_are_stored_on_their_own_line() {
         let identity = Identity {
-            settings: StoredSettings::for_new_cluster(sqlrep_sql::Rules::default()),
+            settings: ClusterSettings::for_new_cluster(sqlrep_sql::Rules::default()),
             switches: [("foreign_keys".to_owned(), "false".to_owned())].into(),
             ..identity()
         };
@@ -236,7 +236,7 @@ mod tests {
             ("statements_max", 1024),
         ];
         let limits = limits.map(|(name, value)| (name.to_owned(), value.to_string()));
-        let settings = StoredSettings::default().with(&limits.into()).unwrap();
+        let settings = ClusterSettings::default().with(&limits.into()).unwrap();
         let identity = Identity {
             settings,
             ..identity()

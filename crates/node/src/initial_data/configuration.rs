@@ -3,7 +3,7 @@
 use super::handle::InitialData;
 use crate::WRITE_WAIT_MAX;
 use crate::files::failed;
-use crate::settings::{BACKUP_RETENTION, DATABASES, StoredSettings};
+use crate::settings::{BACKUP_RETENTION, ClusterSettings, DATABASES};
 use sqlrep_backup::configuration::Configuration;
 use sqlrep_core::UserChange;
 use sqlrep_service::FileError;
@@ -15,7 +15,7 @@ const BATCH_USERS: usize = 250;
 impl InitialData {
     /// Returns the current settings. Fails once this node is no longer the loader, because clients
     /// may then have changed them.
-    async fn settings_of_loader(&self) -> Result<StoredSettings, FileError> {
+    async fn settings_of_loader(&self) -> Result<ClusterSettings, FileError> {
         let view = self.state.current_view().await.ok_or(FileError::NoLeader)?;
         let is_loader = view.record().is_pending_on(self.state.peers.node);
         is_loader

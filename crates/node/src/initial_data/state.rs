@@ -2,7 +2,7 @@
 
 use crate::directory::REQUEST_FILE;
 use crate::peer::Peers;
-use crate::settings::{Phase, Record, StoredSettings};
+use crate::settings::{ClusterSettings, Phase, Record};
 use crate::storage::Storage;
 use bytes::Bytes;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
@@ -16,7 +16,7 @@ const STEP_MAX: Duration = Duration::from_secs(10);
 /// The cluster's state, as far as this node has applied it.
 pub(super) struct View {
     pub(super) encoded: Bytes,
-    pub(super) settings: StoredSettings,
+    pub(super) settings: ClusterSettings,
     /// The checksum of the database, unless that is empty. It is at least as new as the settings.
     pub(super) checksum: Option<u64>,
 }
@@ -86,7 +86,7 @@ impl InitialState {
     pub(super) fn local_view(&self) -> Option<View> {
         let encoded = self.peers.member.status().settings;
         Some(View {
-            settings: StoredSettings::decode(&encoded).ok()?,
+            settings: ClusterSettings::decode(&encoded).ok()?,
             encoded,
             checksum: self.storage.data_checksum(),
         })

@@ -2,11 +2,10 @@
 
 use super::RETRY_INTERVAL;
 use super::state::{InitialState, View};
-use crate::settings::{Phase, Record, StoredSettings};
+use crate::settings::{ClusterSettings, Phase, Record};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sqlrep_core::{CatalogChange, NodeId};
-use sqlrep_sql::Rules;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -34,15 +33,14 @@ impl InitialState {
 
     /// Adds the record to the settings of a new cluster. The founders have all probed each other.
     pub(crate) fn genesis_settings(&self, agreed: &[u8]) -> Bytes {
-        let mut settings = StoredSettings::decode(agreed).expect("this node encoded the settings");
+        let mut settings = ClusterSettings::decode(agreed).expect("this node encoded the settings");
         let members = self.peers.member.status().members.into_keys();
         let mut nodes = [self.peers.node].into_iter().chain(members);
         let loader = nodes.find(|node| self.announces_source(*node) == Some(true));
-        settings.initial_data = match loader {
-            Some(loader) => Some(Record::default().claimed_by(loader)),
-            // The first release joins only a cluster whose settings equal its own byte for byte.
-            None => settings.requires(Rules::V6).then(Record::default),
-        };
+        settings.initial_data = Some(match loader {
+            Some(loader) => Record::default().claimed_by(loader),
+            None => Record::default(),
+        });
         settings.encode().into()
     }
 
@@ -93,7 +91,7 @@ pub(crate) async fn watch(state: Arc<InitialState>) {
     let (node, has_source) = (state.peers.node, state.has_source);
     let (mut cluster, mut reported) = (state.peers.member.membership(), Instant::now());
     loop {
-        let settings = StoredSettings::decode(&cluster.borrow_and_update().settings);
+        let settings = ClusterSettings::decode(&cluster.borrow_and_update().settings);
         let record = settings.ok().and_then(|settings| settings.initial_data);
         let updated = match record {
             Some(record) if record.is_pending_on(node) && !has_source => {

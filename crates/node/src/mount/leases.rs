@@ -4,7 +4,7 @@
 use super::fence::Fence;
 use super::roster::{Roster, WATCH_MAX};
 use crate::peer::{Peers, SingletonCall, SingletonResult, Tenure, Watcher};
-use crate::settings::{Instance, SharedSettings, StoredSettings};
+use crate::settings::{ClusterSettings, Instance, SharedSettings};
 use crate::storage::Storage;
 use bytes::Bytes;
 use sqlrep_core::{ReadBound, ReadLevel, Term, WriteError};
@@ -87,7 +87,7 @@ impl Leases {
         let received = self.now();
         let term = self.confirm().await?;
         let from = self.peers.member.status().settings;
-        let before = StoredSettings::decode(&from).map_err(failed)?;
+        let before = ClusterSettings::decode(&from).map_err(failed)?;
         let mut settings = before.clone();
         let all = &mut settings.singletons;
         let tenure = match call {
@@ -146,8 +146,8 @@ impl Leases {
     /// Changes the records, after all commits of the generations that this ends.
     async fn record(
         &self,
-        (from, before): (Bytes, &StoredSettings),
-        after: &StoredSettings,
+        (from, before): (Bytes, &ClusterSettings),
+        after: &ClusterSettings,
     ) -> Result<(), WriteError> {
         let (member, to) = (&self.peers.member, after.encode().into());
         let generations = before.singletons.values().map(|it| it.generation);

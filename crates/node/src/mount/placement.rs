@@ -9,7 +9,7 @@
 //! that no later leader undoes the transfer.
 
 use crate::peer::Peers;
-use crate::settings::{SharedSettings, StoredSettings};
+use crate::settings::{ClusterSettings, SharedSettings};
 use sqlrep_core::NodeId;
 use sqlrep_env::Lock;
 use std::collections::{BTreeMap, VecDeque};
@@ -119,7 +119,7 @@ struct History {
 
 impl History {
     /// Adds a check of the node with the name `own`.
-    fn record(&mut self, own: &str, settings: &StoredSettings, sample: &Sample) {
+    fn record(&mut self, own: &str, settings: &ClusterSettings, sample: &Sample) {
         self.checks += 1;
         self.writes.push(sample.writes);
         self.local.push(sample.local);
@@ -211,11 +211,11 @@ mod tests {
     use crate::settings::Instance;
 
     /// The node `a`, in a cluster whose singletons have the generations 0, 1 and so on.
-    struct Observer(History, StoredSettings);
+    struct Observer(History, ClusterSettings);
 
     impl Observer {
         fn with_singletons_on(nodes: &[&str]) -> Self {
-            let mut settings = StoredSettings::default();
+            let mut settings = ClusterSettings::default();
             for (generation, node) in (0..).zip(nodes) {
                 let instance = Instance {
                     generation,

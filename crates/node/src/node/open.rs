@@ -10,7 +10,7 @@ use crate::cluster::{RetentionOption, SettingOptions};
 use crate::directory::{DirectoryLock, Identity, check_no_data, check_options, leave, platform};
 use crate::machine::{Kind, Machine};
 use crate::service::Replay;
-use crate::settings::{SharedSettings, StoredSettings, Values, switch_rules};
+use crate::settings::{ClusterSettings, SharedSettings, Values, switch_rules};
 use crate::{Failure, Mode, Net, NodeError, NodeOptions, extensions, recovery};
 use sqlrep_core::{EntryId, LogStore, StateMachine};
 use sqlrep_disk::Disk;
@@ -161,7 +161,7 @@ fn identity(
 }
 
 fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
-    let settings = StoredSettings::for_new_cluster(options.rules_max);
+    let settings = ClusterSettings::for_new_cluster(options.rules_max);
     // The default limit depends on the page size, and an explicit limit overrides it.
     let named = options.settings_without_retention();
     let settings = settings.with(&named)?;

@@ -5,7 +5,9 @@ use super::assemble::node_service;
 use super::handle::Node;
 use super::open::{Opened, explain_denial, open};
 use crate::backup::{self, BackupThread, NamedTracker, RetentionChanges, Tracker};
-use crate::cluster::{MembershipWatcher, RetentionOption, join_cluster, leaves_time_zone_open};
+use crate::cluster::{
+    MembershipWatcher, RetentionOption, apply_safe_defaults, join_cluster, leaves_time_zone_open,
+};
 use crate::directory::{Identity, IdentityWriter, leave};
 use crate::machine::{Kind, Machine, Member};
 use crate::mount::PagesStop;
@@ -199,6 +201,10 @@ fn run(
             watcher.identity_writer.clone(),
         )));
     }
+    spawn(Box::pin(apply_safe_defaults(
+        peers.clone(),
+        service.database.storage.settings.clone(),
+    )));
     spawn(Box::pin(watcher.run()));
     spawn(Box::pin(service.users.clone().watch_start()));
     let secrets = service.secrets.clone();

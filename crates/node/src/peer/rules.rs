@@ -6,7 +6,7 @@
 //! previous release needs no check, even for a member that is down.
 
 use super::peers::Peers;
-use crate::settings::{BACKUP_RETENTION, Retention, StoredSettings, switch_rules};
+use crate::settings::{BACKUP_RETENTION, ClusterSettings, Retention, switch_rules};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
 use sqlrep_host::duties::{RELEASE_TOO_OLD, common_rules, oldest_peer_rules};
@@ -21,7 +21,7 @@ const CONTACT_MAX: Duration = Duration::from_secs(2);
 pub(crate) fn check_release(
     release: &str,
     own: Rules,
-    settings: &StoredSettings,
+    settings: &ClusterSettings,
 ) -> Result<(), String> {
     let peer = Capabilities::decode(release);
     if common_rules(peer) < Some(oldest_peer_rules(own)) {
@@ -143,6 +143,13 @@ impl Peers {
         common_rules(tcp.capabilities_of(node)?)
     }
 
+    /// Returns whether all members are known to support `rules`.
+    pub(crate) fn all_support(&self, rules: Rules) -> bool {
+        let cluster = self.member.membership().borrow().clone();
+        let mut others = cluster.members.keys().filter(|node| **node != self.node);
+        self.rules_max >= rules && others.all(|node| self.supports(*node, rules))
+    }
+
     /// Returns whether `node` is known to support `rules`, and the requests that were added with
     /// them. Without handshakes, all members are assumed to run this release.
     pub(crate) fn supports(&self, node: NodeId, rules: Rules) -> bool {
@@ -158,7 +165,7 @@ mod tests {
 
     #[test]
     fn only_the_previous_release_and_later_ones_are_admitted() {
-        let check = |release, own| check_release(release, own, &StoredSettings::default());
+        let check = |release, own| check_release(release, own, &ClusterSettings::default());
         for release in ["v0.1.0", "v0.1.0+rules.x", "v0.1.6+rules.9"] {
             let rejected = check(release, Rules::default());
             assert_eq!(rejected, Err(RELEASE_TOO_OLD.to_owned()), "{release}");
@@ -171,8 +178,10 @@ mod tests {
 
     #[test]
     fn a_retention_keeps_out_the_releases_that_would_use_their_own() {
-        let mut settings = StoredSettings::default();
-        settings.backup_retention = Some(Retention(1));
+        let settings = ClusterSettings {
+            backup_retention: Some(Retention(1)),
+            ..ClusterSettings::default()
+        };
         let check = |release| check_release(release, Rules::default(), &settings);
         let why = check("v0.1.7+rules.10").unwrap_err();
         assert!(why.contains(BACKUP_RETENTION), "{why}");

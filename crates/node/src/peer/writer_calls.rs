@@ -1,7 +1,7 @@
 //! The calls with which a node obtains the leader's writer and commits pages on it. They are sent
 //! between nodes, so their encoding must not change.
 
-use crate::settings::StoredSettings;
+use crate::settings::ClusterSettings;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{EntryId, IdempotencyKey, LogIndex, WriteError};
@@ -59,7 +59,7 @@ pub(crate) struct CommitTerms {
 
 impl CommitTerms {
     /// Returns false for the commit of a singleton's former instance.
-    pub(crate) fn is_admitted(&self, settings: &StoredSettings) -> bool {
+    pub(crate) fn is_admitted(&self, settings: &ClusterSettings) -> bool {
         (self.generation).is_none_or(|generation| settings.has_generation(generation))
     }
 }

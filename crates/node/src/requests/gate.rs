@@ -2,7 +2,7 @@
 //! an empty cluster would stand in for the data in a backup.
 
 use crate::machine::Member;
-use crate::settings::{Phase, StoredSettings};
+use crate::settings::{ClusterSettings, Phase};
 use crate::storage::Storage;
 use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{ReadBound, ReadError, ReadLevel, Role, WriteError};
@@ -123,7 +123,7 @@ impl InitialDataGate {
             return Ok(());
         }
         let has_data = self.storage.data_checksum().is_some();
-        let record = match StoredSettings::decode(&self.member.status().settings) {
+        let record = match ClusterSettings::decode(&self.member.status().settings) {
             Ok(settings) => settings.initial_data,
             // The log hasn't been replayed yet, but the `identity` file has the settings.
             Err(_) if self.was_member => self.storage.settings.get().initial_data.clone(),

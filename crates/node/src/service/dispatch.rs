@@ -5,7 +5,7 @@ use super::database::DatabaseService;
 use super::rewind::Rewind;
 use crate::cluster::founders_adopt_time_zone;
 use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
-use crate::settings::StoredSettings;
+use crate::settings::ClusterSettings;
 use bytes::Bytes;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, DatabaseId, NodeId, PeerService};
@@ -122,7 +122,7 @@ impl PeerService for PeerHandler {
     }
 
     fn expires_keys_by_age(&self, settings: &[u8]) -> bool {
-        StoredSettings::decode(settings).is_ok_and(|settings| settings.key_expiry_by_age)
+        ClusterSettings::decode(settings).is_ok_and(|settings| settings.expires_keys_by_age())
     }
 
     fn favorite(&self, leader: Option<NodeId>, writes: u64) -> Option<(NodeId, u64)> {

@@ -7,7 +7,7 @@ use super::rewind::backup_error;
 use crate::WRITE_WAIT_MAX;
 use crate::files::{Prepared, failed};
 use crate::initial_data::NamedData;
-use crate::settings::{DATABASES, DEFAULT_ALIASES, StoredSettings};
+use crate::settings::{ClusterSettings, DATABASES, DEFAULT_ALIASES};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sqlrep_async_impl::async_impl;
 use sqlrep_backup::databases::{Listed, Manifest, database_store, find_database};
@@ -112,7 +112,7 @@ impl NamedServices {
 
     async fn enable_as_in(&self, manifest: &Manifest) -> Result<(), FileError> {
         let from = self.peers.member.status().settings;
-        let mut settings = StoredSettings::decode(&from).map_err(failed)?;
+        let mut settings = ClusterSettings::decode(&from).map_err(failed)?;
         if !settings.databases {
             let checked = self
                 .peers

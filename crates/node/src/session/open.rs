@@ -147,7 +147,7 @@ impl SessionOpener {
     ) -> Result<SessionId, SessionError> {
         self.gate.admit_session(&options).await?;
         let may_lock =
-            self.context.mode == Mode::Page || self.context.shared_settings.get().writers_wait;
+            self.context.mode == Mode::Page || self.context.shared_settings.get().writers_wait();
         if options.begin == Begin::Read || !may_lock {
             return self.open_locally(&options, Concurrency::Optimistic).await;
         }

@@ -1,15 +1,36 @@
-//! The public cluster settings, their defaults and their validation.
+//! The cluster settings, their defaults, their validation and their stored form.
+//!
+//! They are stored as a JSON object with the keys in the order of the fields, because founding
+//! members compare the bytes. A setting that the first release lacked is omitted while it has the
+//! value that selects the behavior of that release.
+//!
+//! Three switches are *safe defaults*: a cluster that lacks their keys gets them after its upgrade.
+//! They are therefore also stored if they are off, which records the operator's choice.
 
+use super::initial_data::{Phase, Record};
+use super::retention::Retention;
+use super::singleton::Instance;
+use super::switches::{
+    DRIVER_FOREIGN_KEYS, DROP_KEEPS_ROWS, KEY_EXPIRY, WRITERS_WAIT, switch_rules,
+};
 use crate::NodeError;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 use sqlrep_core::KeyLimits;
-use sqlrep_service::messages::SETTINGS_LIST;
-use sqlrep_sql::SqlSettings;
+use sqlrep_host::duties::transaction_pages_default;
+use sqlrep_service::ConnectionDefaults;
+use sqlrep_sql::{Rules, SqlSettings};
 use std::collections::BTreeMap;
+use std::ops::Not;
 
-/// The settings that are equal on all nodes of a cluster.
+pub(crate) const DEFAULT_ALIASES: &str = "default_aliases";
+
+/// The settings that are equal on all nodes of a cluster. The default is that of a cluster that the
+/// first release has formed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "the switches are independent"
+)]
 pub struct ClusterSettings {
     /// The database page size in bytes: a power of two from 512 to 65536. Larger pages suit larger
     /// rows.
@@ -29,6 +50,54 @@ pub struct ClusterSettings {
     /// The settings and limits for SQL execution.
     #[serde(flatten)]
     pub sql: SqlSettings,
+    /// Memory limit in bytes for SQLite during one write. 0 selects the smallest budget among the
+    /// members.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) write_memory_bytes_max: u64,
+    /// Whether a connection's transaction that starts with a write waits for the cluster's writer,
+    /// instead of running optimistically.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) writers_wait: Option<bool>,
+    /// Whether Hrana connections enforce foreign keys by default, even if `foreign_keys` is off.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) driver_foreign_keys: bool,
+    /// Whether DROP TABLE on a Hrana connection runs without foreign key enforcement by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) driver_drop_keeps_rows: Option<bool>,
+    /// Whether the leader expires old idempotency keys from a table that is nearly full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_expiry_by_age: Option<bool>,
+    /// Whether a transaction releases the writer as soon as its commit is proposed.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) pipelined_transactions: bool,
+    /// Whether the cluster captures the changes of every transaction for the change feed.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) change_feed: bool,
+    /// The number of voters that the leader maintains. With 0, only operators change roles.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) voters: u8,
+    /// Whether the cluster may have named databases. It can't be turned off.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) databases: bool,
+    /// The names under which dqlite's clients reach the default database, separated by commas.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) default_aliases: String,
+    /// The retention of the continuous backup. Nothing expires until the members have chosen it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup_retention: Option<Retention>,
+    /// The progress of loading the initial data. Users can neither see nor change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) initial_data: Option<Record>,
+    /// The instance of each singleton, by name. Users can't change it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) singletons: BTreeMap<String, Instance>,
+    /// The generations that the leadership doesn't follow, because an operator has transferred it
+    /// elsewhere. [`Instance`] is also part of a message, so it can't gain a field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) overruled: Vec<u64>,
+    /// Whether the log may contain replicated users. It is set before the first one, and stays.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) has_users: bool,
 }
 
 /// Returns the default, which also applies to clusters formed before idempotency keys existed.
@@ -40,6 +109,10 @@ fn key_table_bytes() -> u64 {
     KeyLimits::default().table_bytes
 }
 
+fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 impl Default for ClusterSettings {
     fn default() -> Self {
         Self {
@@ -48,91 +121,146 @@ impl Default for ClusterSettings {
             key_retention_entries: key_retention_entries(),
             key_table_bytes: key_table_bytes(),
             sql: SqlSettings::default(),
+            write_memory_bytes_max: 0,
+            writers_wait: None,
+            driver_foreign_keys: false,
+            driver_drop_keeps_rows: None,
+            key_expiry_by_age: None,
+            pipelined_transactions: false,
+            change_feed: false,
+            voters: 0,
+            databases: false,
+            default_aliases: String::new(),
+            backup_retention: None,
+            initial_data: None,
+            singletons: BTreeMap::new(),
+            overruled: Vec::new(),
+            has_users: false,
         }
-    }
-}
-
-/// The settings that are immutable once a cluster is formed. All others can be changed.
-const FIXED: [&str; 4] = [
-    "key_retention_entries",
-    "key_table_bytes",
-    "page_bytes",
-    "recursive_triggers",
-];
-
-/// A setting whose requested value differs from the cluster's value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Difference {
-    /// The name of the setting.
-    pub name: String,
-    /// The requested value.
-    pub asked: String,
-    /// The cluster's current value.
-    pub stands: String,
-}
-
-impl Difference {
-    /// Returns whether the setting is immutable once a cluster is formed.
-    #[must_use]
-    pub fn is_fixed(&self) -> bool {
-        FIXED.contains(&self.name.as_str())
     }
 }
 
 impl ClusterSettings {
-    fn object(&self) -> Map<String, Value> {
-        let Ok(Value::Object(mut object)) = serde_json::to_value(self) else {
-            unreachable!("a struct of numbers, booleans and strings serializes to a JSON object")
+    /// Returns the defaults for a cluster that is formed by nodes that are limited to `rules`.
+    pub(crate) fn for_new_cluster(rules: Rules) -> Self {
+        let is_supported = |name| rules >= switch_rules(name);
+        let settings = Self {
+            writers_wait: is_supported(WRITERS_WAIT).then_some(true),
+            driver_foreign_keys: is_supported(DRIVER_FOREIGN_KEYS),
+            driver_drop_keeps_rows: is_supported(DROP_KEEPS_ROWS).then_some(true),
+            key_expiry_by_age: is_supported(KEY_EXPIRY).then_some(true),
+            ..Self::default()
         };
-        // Serialization omits `local_time` if it has its default value.
-        object
-            .entry("local_time")
-            .or_insert_with(|| self.sql.local_time.to_string().into());
-        object
+        settings.with_default_page_limit(rules)
     }
 
-    /// Returns all settings as names and displayable values.
-    #[must_use]
-    pub fn describe(&self) -> BTreeMap<String, String> {
-        let display = |(name, value): (String, Value)| match value {
-            Value::String(text) => (name, text),
-            value => (name, value.to_string()),
+    /// Sets a new cluster's `transaction_pages_max` for its page size.
+    pub(crate) fn with_default_page_limit(mut self, rules: Rules) -> Self {
+        self.sql.transaction_pages_max = if rules >= Rules::V9 {
+            transaction_pages_default(self.page_bytes)
+        } else {
+            SqlSettings::default().transaction_pages_max
         };
-        self.object().into_iter().map(display).collect()
+        self
     }
 
-    /// Returns a copy with the named settings replaced.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a name is unknown or a value is invalid.
-    pub fn with(&self, values: &BTreeMap<String, String>) -> Result<Self, NodeError> {
-        let mut object = self.object();
-        for (name, text) in values {
-            if !object.contains_key(name) {
-                return Err(unknown_setting(name, object.keys()));
-            }
-            let value: Value = match object.get(name) {
-                Some(Value::String(_)) => text.clone().into(),
-                _ => serde_json::from_str(text).map_err(|_| {
-                    NodeError::refused(format!(
-                        "invalid {name} {text:?}: expected a number, true or false"
-                    ))
-                })?,
-            };
-            object.insert(name.clone(), value);
+    /// Returns a copy in which the safe defaults are on, unless an operator has turned them off.
+    /// Foreign keys aren't among them, because dormant cascades would begin to delete rows.
+    pub(crate) fn with_safe_defaults(&self) -> Self {
+        Self {
+            writers_wait: self.writers_wait.or(Some(true)),
+            driver_drop_keeps_rows: self.driver_drop_keeps_rows.or(Some(true)),
+            key_expiry_by_age: self.key_expiry_by_age.or(Some(true)),
+            ..self.clone()
         }
-        let settings = Self::from_object(object)?;
+    }
+
+    pub(crate) fn writers_wait(&self) -> bool {
+        self.writers_wait == Some(true)
+    }
+
+    pub(crate) fn drop_keeps_rows(&self) -> bool {
+        self.driver_drop_keeps_rows == Some(true)
+    }
+
+    pub(crate) fn expires_keys_by_age(&self) -> bool {
+        self.key_expiry_by_age == Some(true)
+    }
+
+    /// Returns whether clients are waiting for the initial data.
+    pub(crate) fn is_loading(&self) -> bool {
+        (self.initial_data.as_ref()).is_some_and(|record| record.phase == Phase::Pending)
+    }
+
+    /// Returns whether a restored cluster has settings or users that its backup lacks.
+    pub(crate) fn is_reconfigured(&self) -> bool {
+        (self.initial_data.as_ref()).is_some_and(|record| record.is_reconfigured)
+    }
+
+    /// Records a change of a setting or a user, unless it is part of the restore.
+    pub(crate) fn mark_reconfigured(&mut self) {
+        if let Some(record) = self
+            .initial_data
+            .as_mut()
+            .filter(|it| it.phase == Phase::Loaded)
+        {
+            record.is_reconfigured = record.candidates.iter().any(|it| it.origin.is_some());
+        }
+    }
+
+    /// Returns whether `generation` belongs to the current instance of a singleton.
+    pub(crate) fn has_generation(&self, generation: u64) -> bool {
+        (self.singletons.values()).any(|instance| instance.generation == generation)
+    }
+
+    /// Returns the names under which dqlite's clients reach the default database.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &str> {
+        let names = self.default_aliases.split(',').map(str::trim);
+        names.filter(|name| !name.is_empty())
+    }
+
+    /// Fails if a named database has the name of an alias.
+    pub(crate) fn check_aliases_against(
+        &self,
+        exists: impl Fn(&str) -> bool,
+    ) -> Result<(), String> {
+        match self.aliases().find(|name| exists(name)) {
+            Some(name) => Err(format!(
+                "invalid {DEFAULT_ALIASES}: another database has the name {name:?}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the initial behavior of a driver's connection.
+    pub(crate) fn connection_defaults(&self) -> ConnectionDefaults {
+        let foreign_keys = self.driver_foreign_keys || self.sql.foreign_keys;
+        let mut defaults = ConnectionDefaults::new(self.writers_wait(), foreign_keys);
+        defaults.drop_keeps_rows = self.drop_keeps_rows();
+        defaults
+    }
+
+    /// Returns the retention limits for idempotency keys.
+    #[must_use]
+    pub fn keys(&self) -> KeyLimits {
+        KeyLimits {
+            retention_entries: self.key_retention_entries,
+            table_bytes: self.key_table_bytes,
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("numbers, booleans and strings serialize to JSON")
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
+        let settings: Self = serde_json::from_slice(bytes)
+            .map_err(|error| NodeError::refused(format!("invalid cluster settings: {error}")))?;
         settings.check()?;
         Ok(settings)
     }
 
-    fn from_object(object: Map<String, Value>) -> Result<Self, NodeError> {
-        serde_json::from_value(Value::Object(object))
-            .map_err(|error| NodeError::refused(format!("invalid cluster settings: {error}")))
-    }
-
-    pub(crate) fn check(&self) -> Result<(), NodeError> {
+    pub(super) fn check(&self) -> Result<(), NodeError> {
         if sqlrep_store::PageSize::new(self.page_bytes).is_none() {
             let what = format!(
                 "invalid page_bytes {}: expected a power of two from 512 to 65536",
@@ -157,171 +285,5 @@ impl ClusterSettings {
         self.sql
             .check()
             .map_err(|error| NodeError::refused(error.to_string()))
-    }
-
-    /// Returns the retention limits for idempotency keys.
-    #[must_use]
-    pub fn keys(&self) -> KeyLimits {
-        KeyLimits {
-            retention_entries: self.key_retention_entries,
-            table_bytes: self.key_table_bytes,
-        }
-    }
-
-    /// Encodes the settings as JSON.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("numbers, booleans and strings serialize to JSON")
-    }
-
-    /// Decodes settings from JSON.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the input does not contain valid settings for this release.
-    pub fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
-        let settings: Self = serde_json::from_slice(bytes)
-            .map_err(|error| NodeError::refused(format!("invalid cluster settings: {error}")))?;
-        settings.check()?;
-        Ok(settings)
-    }
-
-    /// Returns whether a node with these settings is compatible with `others`, meaning that they
-    /// differ only in settings that can be changed.
-    pub(crate) fn allows(&self, others: &Self) -> bool {
-        !self.differences(others).iter().any(Difference::is_fixed)
-    }
-
-    /// Returns the settings that differ from the cluster's `current` settings.
-    #[must_use]
-    pub fn differences(&self, current: &Self) -> Vec<Difference> {
-        differences(self.describe(), &current.describe())
-    }
-}
-
-/// Returns the error for a `name` that is not among the `known` settings.
-pub(crate) fn unknown_setting<'a>(
-    name: &str,
-    known: impl Iterator<Item = &'a String>,
-) -> NodeError {
-    let known = Vec::from_iter(known.map(String::as_str));
-    let meant = name
-        .trim_start_matches('-')
-        .replace('-', "_")
-        .to_lowercase();
-    let advice = match known.contains(&&*meant) {
-        true => format!("write it as {meant}"),
-        false => format!("{SETTINGS_LIST} {}", known.join(", ")),
-    };
-    NodeError::refused(format!("unknown cluster setting {name}; {advice}"))
-}
-
-/// Compares two sets of settings by name.
-pub(crate) fn differences(
-    asked: BTreeMap<String, String>,
-    current: &BTreeMap<String, String>,
-) -> Vec<Difference> {
-    let differs = |(name, asked): (String, String)| {
-        let stands = current.get(&name).cloned().unwrap_or_default();
-        (asked != stands).then_some(Difference {
-            name,
-            asked,
-            stands,
-        })
-    };
-    asked.into_iter().filter_map(differs).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::settings::StoredSettings;
-    use proptest::prelude::*;
-
-    fn values(name: &str, value: &str) -> BTreeMap<String, String> {
-        BTreeMap::from([(name.to_owned(), value.to_owned())])
-    }
-
-    #[test]
-    fn values_are_replaced_by_name_and_round_trip() {
-        let standard = ClusterSettings::default();
-        let changed = standard.with(&values("page_bytes", "8192")).unwrap();
-        assert_eq!(changed.page_bytes, 8192);
-        let changed = changed.with(&values("foreign_keys", "true")).unwrap();
-        assert!(changed.sql.foreign_keys);
-        assert_eq!(ClusterSettings::decode(&changed.encode()).unwrap(), changed);
-        let names: Vec<String> = changed
-            .differences(&standard)
-            .into_iter()
-            .map(|difference| difference.name)
-            .collect();
-        assert_eq!(names, ["foreign_keys", "page_bytes"]);
-    }
-
-    /// A cluster formed before this setting existed uses UTC, and its nodes must still be able to
-    /// decode settings that specify UTC.
-    #[test]
-    fn local_time_is_a_string_and_is_omitted_for_utc() {
-        let standard = ClusterSettings::default();
-        let written = String::from_utf8(standard.encode()).unwrap();
-        assert!(!written.contains("local_time"), "{written}");
-        assert_eq!(standard.describe()["local_time"], "UTC");
-        let same = standard.with(&values("local_time", "UTC")).unwrap();
-        assert_eq!(same.encode(), standard.encode());
-        let zone = "CET-1CEST,M3.5.0,M10.5.0/3";
-        let changed = standard.with(&values("local_time", zone)).unwrap();
-        assert_eq!(ClusterSettings::decode(&changed.encode()).unwrap(), changed);
-        let stored = StoredSettings::decode(&changed.encode()).unwrap();
-        let message = stored.disagreement("the cluster", &standard.encode());
-        let message = message.unwrap();
-        assert!(
-            message.contains("local_time of the cluster is UTC"),
-            "{message}"
-        );
-        assert!(message.contains(zone), "{message}");
-    }
-
-    #[test]
-    fn a_disagreement_names_the_setting_and_both_values() {
-        let own = StoredSettings::default();
-        let message = |theirs: &[u8]| own.disagreement("the node at a:1", theirs);
-        assert_eq!(message(&own.encode()), None);
-        let theirs = own.with(&values("page_bytes", "8192")).unwrap();
-        let what = message(&theirs.encode()).unwrap();
-        assert!(
-            what.contains("page_bytes of the node at a:1 is 8192"),
-            "{what}"
-        );
-        assert!(what.contains("uses 4096"), "{what}");
-        assert!(message(b"{}").unwrap().contains("failed to decode"));
-    }
-
-    #[test]
-    fn invalid_values_are_rejected_by_name() {
-        for (name, value) in [
-            ("page_bytes", "4097"),
-            ("page_size", "4096"),
-            ("foreign_keys", "3"),
-            ("foreign_keys", "yes"),
-            ("request_bytes_max", "0"),
-            ("key_table_bytes", "1"),
-            ("key_table_bytes", "268435457"),
-            ("key_retention_entries", "-1"),
-            ("steps_max", "-1"),
-            ("local_time", "Europe/Berlin"),
-        ] {
-            let error = ClusterSettings::default().with(&values(name, value));
-            let text = error.unwrap_err().to_string();
-            assert!(text.contains(name) || text.contains("invalid"), "{text}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(
-            bytes in proptest::collection::vec(any::<u8>(), 0..200),
-        ) {
-            prop_assert!(ClusterSettings::decode(&bytes).is_err());
-        }
     }
 }

@@ -9,20 +9,23 @@
 //!
 //! Per-node options, such as addresses, timeouts and queue sizes, are not cluster settings.
 
+mod by_name;
 mod cluster;
 mod initial_data;
 mod retention;
 mod shared;
 mod singleton;
-mod stored;
+mod switches;
+#[cfg(test)]
+mod tests;
 
-pub use cluster::{ClusterSettings, Difference};
+pub use by_name::Difference;
+pub(crate) use by_name::Values;
+pub use cluster::ClusterSettings;
+pub(crate) use cluster::DEFAULT_ALIASES;
 pub(crate) use initial_data::{Candidate, Phase, Record};
 pub use retention::BACKUP_RETENTION;
 pub(crate) use retention::Retention;
 pub(crate) use shared::SharedSettings;
 pub(crate) use singleton::Instance;
-pub(crate) use stored::{
-    DATABASES, DEFAULT_ALIASES, KEY_EXPIRY, LOCAL_TIME, SWITCHES, StoredSettings, Values,
-    switch_rules,
-};
+pub(crate) use switches::{DATABASES, KEY_EXPIRY, LOCAL_TIME, SWITCHES, switch_rules};

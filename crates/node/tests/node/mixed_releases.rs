@@ -37,6 +37,38 @@ async fn a_release_before_the_previous_one_is_rejected_with_both_remedies() {
 }
 
 #[tokio::test]
+async fn the_safe_defaults_wait_for_the_last_upgrade() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name: &str| data.path().join(name);
+    let formed = start(&path("1"), Rules::V9, None).await;
+    formed.ready(LIMIT).await.unwrap();
+    Box::pin(formed.stop()).await;
+    let first = start(&path("1"), Rules::V10, None).await;
+    first.ready(LIMIT).await.unwrap();
+    let second = start(&path("2"), Rules::default(), Some(&first)).await;
+    second.ready(LIMIT).await.unwrap();
+    let is_on = |node: &Node| node.status().settings["key_expiry_by_age"] == "true";
+
+    // The upgraded node checks once a second while it leads.
+    let admin = first.admin();
+    admin.step_down(Some(second.id()), LIMIT).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(2500)).await;
+    assert!(!is_on(&second));
+
+    Box::pin(first.stop()).await;
+    let first = start(&path("1"), Rules::default(), Some(&second)).await;
+    let wait = async {
+        while !is_on(&first) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, wait).await.unwrap();
+    for node in [first, second] {
+        Box::pin(node.stop()).await;
+    }
+}
+
+#[tokio::test]
 async fn a_change_of_the_time_zone_waits_for_the_last_upgrade() {
     let data = tempfile::tempdir().unwrap();
     let path = |name: &str| data.path().join(name);

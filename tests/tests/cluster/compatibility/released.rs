@@ -5,6 +5,7 @@ use crate::backups::continuous::{restore, write_durably};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::mode::{mode, test_in_both_modes};
+use crate::harness::waiting::until;
 use liblzma::read::XzDecoder;
 use rusqlite::Connection;
 use serde_json::{Value, json};
@@ -40,6 +41,17 @@ pub(crate) fn start_stored(directory: &Path, flags: &[&str]) -> Cluster {
         node.id = id.unwrap().parse().unwrap();
     }
     cluster.start_all();
+    until("the cluster has the safe defaults", || {
+        let settings = cluster.nodes[0].status()["sqlrep"]["settings"].take();
+        let safe = [
+            "writers_wait",
+            "driver_drop_keeps_rows",
+            "key_expiry_by_age",
+        ];
+        safe.iter()
+            .all(|name| settings[name] == "true")
+            .then_some(())
+    });
     cluster
 }
 

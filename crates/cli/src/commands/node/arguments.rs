@@ -569,7 +569,7 @@ pub(crate) struct NodeArguments {
     pub(crate) driver_foreign_keys: Option<bool>,
 
     /// Make a driver's transaction that begins with a write wait for its turn, instead of failing
-    /// at COMMIT on a conflict. Default: true; false in a cluster formed by an earlier release
+    /// at COMMIT on a conflict. Default: true
     #[arg(long, env = "SQLREP_WRITERS_WAIT", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = CLUSTER)]
     pub(crate) writers_wait: Option<bool>,

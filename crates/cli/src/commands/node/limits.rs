@@ -126,7 +126,7 @@ fn the_documented_limits_match_the_code() {
 /// Settings that have their own flag are documented in the generated table instead.
 #[test]
 fn the_documented_cluster_settings_match_the_code() {
-    const WITH_A_FLAG: [&str; 8] = [
+    const DOCUMENTED_ELSEWHERE: [&str; 19] = [
         "page_bytes",
         "foreign_keys",
         "local_time",
@@ -135,9 +135,20 @@ fn the_documented_cluster_settings_match_the_code() {
         "transaction_pages_max",
         "key_retention_entries",
         "key_table_bytes",
+        "write_memory_bytes_max",
+        "writers_wait",
+        "driver_foreign_keys",
+        "driver_drop_keeps_rows",
+        "key_expiry_by_age",
+        "pipelined_transactions",
+        "change_feed",
+        "voters",
+        "databases",
+        "default_aliases",
+        "backup_retention",
     ];
     let mut settings = ClusterSettings::default().describe();
-    settings.retain(|name, _| !WITH_A_FLAG.contains(&name.as_str()));
+    settings.retain(|name, _| !DOCUMENTED_ELSEWHERE.contains(&name.as_str()));
     for row in documented("\n`--setting` also accepts") {
         let default = settings.remove(row[0].trim_matches('`'));
         assert_eq!(default.as_deref(), Some(row[2]), "{row:?}");

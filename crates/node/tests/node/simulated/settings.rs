@@ -5,7 +5,7 @@ use super::mode::test_in_both_modes;
 use super::sessions::{commit, run};
 use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::ReadLevel;
-use sqlrep_disk::{Loss, SimulatedDisk};
+use sqlrep_disk::Loss;
 use sqlrep_node::Node;
 use sqlrep_service::{Role, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Request, Rules, Statement, Value};
@@ -73,24 +73,35 @@ fn leader(nodes: &[Node]) -> usize {
     nodes.iter().position(leads).unwrap()
 }
 
-fn an_upgraded_cluster_keeps_its_behavior_until_it_is_changed() {
+fn an_upgraded_cluster_gets_the_safe_defaults_once_unless_a_flag_is_off() {
     simulated(async || {
         let mut world = World::new(1);
         world.rules_max = Rules::V5;
-        let mut nodes = world.ready().await;
+        for node in world.ready().await {
+            Box::pin(node.stop()).await;
+        }
         world.rules_max = Rules::default();
+        world.cluster_settings = values(&[("driver_drop_keeps_rows", false)]);
+        let mut nodes = world.ready().await;
+        sleep(Duration::from_secs(5)).await;
+        for name in ["writers_wait", "key_expiry_by_age"] {
+            assert_everywhere(&nodes, name, true).await;
+        }
+        for name in [
+            "driver_drop_keeps_rows",
+            "driver_foreign_keys",
+            "foreign_keys",
+        ] {
+            assert_everywhere(&nodes, name, false).await;
+        }
+
+        set(&nodes[1], "key_expiry_by_age", false).await;
         for at in 0..3 {
             restart(&mut world, &mut nodes, at, &[]).await;
         }
-        for name in ["writers_wait", "driver_foreign_keys"] {
-            assert_everywhere(&nodes, name, false).await;
-        }
-        set(&nodes[1], "writers_wait", true).await;
-        restart(&mut world, &mut nodes, 2, &[("driver_foreign_keys", true)]).await;
-        restart(&mut world, &mut nodes, 0, &[]).await;
-        for name in ["writers_wait", "driver_foreign_keys"] {
-            assert_everywhere(&nodes, name, true).await;
-        }
+        sleep(Duration::from_secs(5)).await;
+        assert_everywhere(&nodes, "key_expiry_by_age", false).await;
+
         Box::pin(nodes.remove(0).stop()).await;
         world.rules_max = Rules::V5;
         let error = world.start_one(0).await.err().unwrap().to_string();
@@ -259,34 +270,20 @@ fn founding_members_can_be_restarted_with_matching_settings() {
     simulated(async || {
         let mut world = World::with_size(7, 2);
         let first = world.start_one(0).await.unwrap();
-        world.rules_max = Rules::V5;
+        world.cluster_settings = values(&[("writers_wait", false)]);
         let second = world.start_one(1).await.unwrap();
         let error = first.entered().await.unwrap_err().to_string();
-        assert!(
-            error.contains("driver_drop_keeps_rows of the node"),
-            "{error}"
-        );
+        assert!(error.contains("writers_wait of the node"), "{error}");
         for node in [first, second] {
             Box::pin(node.stop()).await;
         }
-        world.disks[1] = SimulatedDisk::new(1);
-        let second = world.start_one(1).await.unwrap();
-        world.rules_max = Rules::default();
-        world.cluster_settings = values(&[
-            ("driver_drop_keeps_rows", false),
-            ("driver_foreign_keys", false),
-            ("key_expiry_by_age", false),
-            ("writers_wait", false),
-        ]);
-        let limit = ("transaction_pages_max".to_owned(), "65536".to_owned());
-        world.cluster_settings.extend([limit]);
-        let nodes = [world.start_one(0).await.unwrap(), second];
+        let nodes = world.ready().await;
         assert_everywhere(&nodes, "writers_wait", false).await;
     });
 }
 
 test_in_both_modes!(
-    an_upgraded_cluster_keeps_its_behavior_until_it_is_changed,
+    an_upgraded_cluster_gets_the_safe_defaults_once_unless_a_flag_is_off,
     foreign_keys_change_at_one_log_position,
     the_change_feed_switches_at_one_log_position,
     a_snapshot_carries_the_change_to_a_lagging_node,

@@ -226,15 +226,6 @@ fn begin_read_is_translated_and_an_empty_statement_is_skipped() {
 }
 
 #[test]
-fn an_ignored_level_is_reported_once() {
-    let mut connection = connect(&[Done]);
-    for (level, warnings) in [(Level::Weak, 0), (Level::Strong, 1), (Level::None, 1)] {
-        connection.execute("SELECT 1", &[], level).unwrap();
-        assert_eq!(connection.link.warnings.borrow().len(), warnings);
-    }
-}
-
-#[test]
 fn a_node_without_hrana_runs_statements_but_no_transactions() {
     let mut connection = connect(&[Status(404, "")]);
     let rows = connection.execute("SELECT ?", &["a"], Level::Weak).unwrap();

@@ -97,23 +97,18 @@ fn keyed_writes_continue_past_the_limit_and_run_once() {
     });
 }
 
-fn a_table_that_was_full_before_the_upgrade_drains_once_the_setting_is_on() {
+fn a_table_that_was_full_before_the_upgrade_drains_by_itself() {
     simulated(async || {
         let mut world = world(2);
         world.rules_max = Rules::V9;
         let nodes = start(&mut world, &NAMES).await;
         let count = fill(&nodes[0], 0).await;
+        assert!(warning(&nodes).unwrap().contains("key_expiry_by_age=true"));
         for node in nodes {
             Box::pin(node.stop()).await;
         }
         world.rules_max = Rules::default();
         let nodes = world.ready().await;
-        sleep(3 * AGE).await;
-        assert_eq!(fill(&nodes[1], count).await, count);
-        assert!(warning(&nodes).unwrap().contains("key_expiry_by_age=true"));
-        let on = [("key_expiry_by_age".to_owned(), "true".to_owned())];
-        let admin = nodes[2].admin();
-        admin.change_settings(on.into(), LIMIT).await.unwrap();
         wait_until_drained(&nodes).await;
         assert!(fill(&nodes[1], count).await > count);
     });
@@ -121,5 +116,5 @@ fn a_table_that_was_full_before_the_upgrade_drains_once_the_setting_is_on() {
 
 test_in_both_modes!(
     keyed_writes_continue_past_the_limit_and_run_once,
-    a_table_that_was_full_before_the_upgrade_drains_once_the_setting_is_on,
+    a_table_that_was_full_before_the_upgrade_drains_by_itself,
 );
