@@ -18,10 +18,7 @@ pub enum NodeError {
         what: String,
     },
     /// The node failed to listen on an address.
-    #[error(
-        "failed to listen on {address}: {source}; choose another address or stop the process \
-         that is using it"
-    )]
+    #[error("failed to listen on {address}: {source}; {}", listen_remedy(source))]
     Listen {
         /// The address as configured.
         address: String,
@@ -190,6 +187,16 @@ impl Failure {
             StorageError::Corrupt { .. } => Self::Corrupt(error.to_string()),
             _ => Self::Disk(error.to_string()),
         }
+    }
+}
+
+/// Returns what an operator can do about a failure to listen on an address.
+#[must_use]
+pub fn listen_remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "stop the process that uses this address, or choose another",
+        io::ErrorKind::AddrNotAvailable => "choose an address that this machine has",
+        _ => "choose another address",
     }
 }
 

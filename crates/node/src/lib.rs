@@ -68,7 +68,7 @@ mod timeouts;
 pub use backup::LastNode;
 pub use builder::NodeBuilder;
 pub use cluster::JoinState;
-pub use error::{Failure, NodeError};
+pub use error::{Failure, NodeError, listen_remedy};
 pub use inline::mark_client_thread;
 pub use mount::{BoardFile, PageService, PageServiceOptions};
 #[doc(hidden)]

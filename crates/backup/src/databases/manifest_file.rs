@@ -110,6 +110,8 @@ impl ManifestFile {
         manifest: &Manifest,
         ids: impl Iterator<Item = DatabaseId>,
     ) -> rusqlite::Result<Vec<u8>> {
+        // The free space of a page would otherwise keep the name of a purged database.
+        self.0.pragma_update(None, "secure_delete", true)?;
         let transaction = self.0.transaction()?;
         for (name, value) in &manifest.settings {
             transaction.execute("REPLACE INTO settings VALUES (?, ?)", [name, value])?;
@@ -191,6 +193,19 @@ fn listed(row: &Row<'_>) -> rusqlite::Result<Listed> {
 mod tests {
     use super::*;
     use crate::store::DirectoryStore;
+
+    #[test]
+    fn a_removed_row_leaves_no_bytes_in_the_file() {
+        let mut file = ManifestFile::new().unwrap();
+        for (id, name) in [(1, "kept"), (2, "forgotten"), (3, "also kept")] {
+            let insert = "INSERT INTO databases (id, name, bytes_max) VALUES (?, ?, 0)";
+            file.0.execute(insert, (hex(id), name)).unwrap();
+        }
+        let removed = [DatabaseId(2)].into_iter();
+        let image = file.update(&Manifest::default(), removed).unwrap();
+        let text = String::from_utf8_lossy(&image);
+        assert!(text.contains("also kept") && !text.contains("forgotten"));
+    }
 
     /// Checks that the tables are stable.
     #[test]

@@ -4,6 +4,7 @@ use crate::exit::Exit;
 use crate::output::{secrets, terminal};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, FromArgMatches};
+use sqlrep_lexer::shorten_message;
 use std::ffi::OsString;
 
 /// Help texts are wrapped at this column, or earlier on a narrower terminal.
@@ -84,9 +85,9 @@ pub(crate) fn configure(command: Command) -> Command {
 /// and anything else as a usage error.
 fn report(error: &clap::Error) -> Exit {
     let message = error.to_string();
-    let redacted = secrets::redact(&message);
-    if error.use_stderr() && redacted != message {
-        terminal::note(&redacted);
+    let shown = safe_to_show(&message);
+    if error.use_stderr() && shown != message && !is_help(error) {
+        terminal::note(&shown);
         return Exit::Usage;
     }
     let printed = error.print();
@@ -94,5 +95,27 @@ fn report(error: &clap::Error) -> Exit {
         (true, _) => Exit::Usage,
         (false, Ok(())) => Exit::Ok,
         (false, Err(_)) => Exit::Failed,
+    }
+}
+
+/// Returns whether `error` is the help that a command prints if it lacks its arguments.
+fn is_help(error: &clap::Error) -> bool {
+    error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+}
+
+/// Removes secrets and the middle of a huge value from a usage error.
+fn safe_to_show(message: &str) -> String {
+    shorten_message(secrets::redact(message)).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_usage_error_quotes_only_the_ends_of_a_huge_value() {
+        let message = format!("invalid value '{}' for '--memory'", "9".repeat(50_000));
+        let shown = safe_to_show(&message);
+        assert!(shown.len() < 2000 && shown.ends_with("for '--memory'"));
     }
 }

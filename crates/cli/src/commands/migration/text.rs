@@ -15,28 +15,35 @@ const SCRIPT_BYTES_MAX: usize = 128 << 20;
 
 /// Reads a file, but no more of it than [`decode`] needs to reject it.
 pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let file = std::fs::File::open(path)?;
+    if file.metadata()?.len() > SCRIPT_BYTES_MAX as u64 {
+        return Err(io::Error::other(too_large(SCRIPT_BYTES_MAX)));
+    }
+
+    // A pipe or a device doesn't report its size.
     let mut bytes = Vec::new();
-    let mut file = std::fs::File::open(path)?.take(SCRIPT_BYTES_MAX as u64 + 1);
-    file.read_to_end(&mut bytes)?;
+    file.take(SCRIPT_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+fn too_large(bytes_max: usize) -> String {
+    format!(
+        "the script is larger than {bytes_max} bytes, which is too large for one request; split \
+         it, or run it with `sqlrep load`"
+    )
 }
 
 /// Joins the lines of a file with LF. The limit also applies after decompression.
 fn join_lines(file: &[u8], bytes_max: usize) -> Result<String, String> {
-    let too_large = || {
-        format!(
-            "the script is larger than {bytes_max} bytes, which is too large for one request; \
-             split it, or run it with `sqlrep load`"
-        )
-    };
     if file.len() > bytes_max {
-        return Err(too_large());
+        return Err(too_large(bytes_max));
     }
     let mut text = String::new();
     for line in Lines::new(file).with_line_limit(bytes_max) {
         text += &line.map_err(|error| error.to_string())?;
         if text.len() > bytes_max {
-            return Err(too_large());
+            return Err(too_large(bytes_max));
         }
         text.push('\n');
     }
@@ -124,6 +131,14 @@ mod tests {
     }
 
     #[cfg(unix)]
+    #[test]
+    fn a_large_file_is_rejected_before_it_is_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(SCRIPT_BYTES_MAX as u64 + 1).unwrap();
+        let error = read_file(file.path()).map(drop).unwrap_err();
+        assert!(error.to_string().contains("sqlrep load"), "{error}");
+    }
+
     #[test]
     fn an_endless_file_is_rejected() {
         let file = read_file(Path::new("/dev/zero")).unwrap();

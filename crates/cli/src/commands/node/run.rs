@@ -9,7 +9,7 @@ use crate::output::version::VERSION;
 use crate::output::{logging, terminal};
 use sqlrep_access::AccessError;
 use sqlrep_core::NodeId;
-use sqlrep_node::{Failure, NodeError};
+use sqlrep_node::{Failure, NodeError, listen_remedy};
 use sqlrep_server::{Server, ServerError};
 use std::io;
 use std::path::Path;
@@ -41,8 +41,8 @@ fn describe(error: &ServerError) -> String {
             address,
             source,
         } => format!(
-            "failed to listen on --{protocol}-addr {address}: {source}; stop the process that uses \
-             this address, or choose another address"
+            "failed to listen on --{protocol}-addr {address}: {source}; {}",
+            listen_remedy(source)
         ),
         ServerError::OpenPorts(ports) => security::describe_open_ports(ports),
         ServerError::RqliteUnverified { database, .. } => {
@@ -258,6 +258,16 @@ async fn wait_for_end_of_input() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_address_in_use_is_blamed_on_another_process() {
+        let message = |kind: io::ErrorKind| {
+            let (address, source) = ("a:1".to_owned(), kind.into());
+            NodeError::Listen { address, source }.to_string()
+        };
+        assert!(message(io::ErrorKind::AddrInUse).contains("stop the process"));
+        assert!(message(io::ErrorKind::AddrNotAvailable).ends_with("that this machine has"));
+    }
 
     #[test]
     fn each_failure_has_its_exit_code() {
