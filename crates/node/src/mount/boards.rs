@@ -39,10 +39,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst, fence};
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Interval at which the outdated pins of idle connections are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time for which a client has the writer before the node checks that its boards can be written.
+const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time after which an access to a board counts as hung.
+const ACCESS_MAX: Duration = Duration::from_millis(750);
 
 /// The file of a board, which clients map into their memory.
 pub trait BoardFile: Send + Sync {
@@ -214,6 +220,16 @@ impl Boards {
                 Some(result) => return result,
                 // The worker's queue is full.
                 None => sleep(SWEEP_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Returns once an access to a file hangs. No transaction can begin until that access ends.
+    pub(super) async fn wait_until_hung(&self) {
+        loop {
+            sleep(HANG_CHECK_INTERVAL).await;
+            if timeout(ACCESS_MAX, self.state.lock()).await.is_err() {
+                return;
             }
         }
     }

@@ -265,6 +265,7 @@ impl Claim {
         mounts.node.writer_process.store(process, Ordering::Relaxed);
         let generation =
             (client.generation).filter(|it| mounts.storage.settings.get().has_generation(*it));
+        let is_exclusive = self.is_exclusive;
         let keeper = Keeper::spawn(Box::pin(async move {
             let keep = async {
                 if let Some(chain) = chain {
@@ -281,6 +282,9 @@ impl Claim {
                 () = reach(&end) => false,
                 // A frozen instance of a singleton must not block its successor.
                 () = mounts.wait_for_end_of(generation) => true,
+                // Nor may a hung disk block the other nodes. An exclusive client needs no board to
+                // continue, and its cache depends on the hold.
+                () = mounts.reader.boards.wait_until_hung(), if !is_exclusive => true,
             };
             if is_in_use && !has_ended {
                 mounts.node.writer_timeouts.fetch_add(1, Ordering::Relaxed);

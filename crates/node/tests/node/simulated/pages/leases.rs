@@ -141,6 +141,28 @@ fn write_waits_no_longer_than_the_clients_of_a_board_that_hangs() {
     });
 }
 
+/// Rule 52: such a client can't begin to read, so it would block all writers for nothing.
+fn client_loses_the_writer_while_its_board_hangs() {
+    simulated(async || {
+        let mut world = World::new(230);
+        world.cost = |worker| match worker {
+            "boards" => 60 * SECOND,
+            _ => Duration::from_micros(50),
+        };
+        let (nodes, leader, follower) = start(&mut world).await;
+        let (board, mut client) = connect_with_lease(&nodes[follower]).await;
+        begin_reusable(&board, &mut client).await;
+        // This write makes the follower update its board, which hangs.
+        write(&nodes[leader], INCREMENT.to_owned()).await;
+        assert!(client.reserve(None, false).await.unwrap());
+
+        let began = Instant::now();
+        write(&nodes[leader], INCREMENT.to_owned()).await;
+        let took = began.elapsed();
+        assert!((SECOND / 2..2 * SECOND).contains(&took), "{took:?}");
+    });
+}
+
 fn board_without_leases_never_serves_a_linearizable_read() {
     simulated(async || {
         let (nodes, _, follower) = start(&mut World::new(225)).await;
@@ -244,6 +266,7 @@ test_in_mode!(page, Page:
     pin_is_reusable_only_if_the_lease_outlasts_it,
     write_waits_for_the_clients_of_a_board_that_cannot_be_written,
     write_waits_no_longer_than_the_clients_of_a_board_that_hangs,
+    client_loses_the_writer_while_its_board_hangs,
     board_without_leases_never_serves_a_linearizable_read,
     shared_cache_loses_only_changed_pages_and_serves_old_and_new_snapshots,
 );
