@@ -65,12 +65,13 @@ def small_limits(load: Load) -> list[str]:
     # The log is purged every second only if it reaches back beyond the last checkpoint.
     entries = int(70 * load.commits_per_second)
     # The keys of five minutes fit, but only their expiry keeps the table from filling up.
+    # A key takes about 130 bytes, and expiry begins at three times the size, after 12 minutes.
     keys = int(KEY_EXPIRY_SECONDS * load.commits_per_second / 2)
     return [
         f"--log-retention-entries={entries}",
         "--log-segment-size=1MiB",
         "--version-memory=4MiB",
-        f"--key-table-bytes={max(300 * keys, 65536)}",
+        f"--key-table-bytes={max(100 * keys, 65536)}",
         f"--change-feed-size={max(int(50_000 * load.commits_per_second), 1 << 20)}",
         "--backup-snapshot-interval=2m",
         "--backup-retention=5m",
