@@ -123,9 +123,9 @@ impl<M: StateMachine> Membership<M> {
                             %node,
                             here,
                             all,
-                            "a voter is not responding; if it has lost its log or disk, restart \
-                             it with an empty data directory and it will rejoin under the same \
-                             name"
+                            "a voter is not responding; check that it runs and that its disk \
+                             isn't stalled. Only if it has lost its log or disk, restart it with \
+                             an empty data directory, and it will rejoin under the same name"
                         )
                     }
                     VoterEvent::Recovered(node) => {

@@ -71,8 +71,7 @@ pub trait PeerService: Send + Sync {
     /// Called after the handshake with `to`.
     ///
     /// `with_pass` is true if a read replica calls a voter. Otherwise the voucher must not contain
-    /// a secret that `to` could reuse. The size limit is 4 KiB. Empty bytes mean no voucher, which
-    /// is required if `to` runs a release that does not support vouchers.
+    /// a secret that `to` could reuse. The size limit is 4 KiB. Empty bytes mean no voucher.
     fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
         let _ = (to, with_pass);
         Bytes::new()

@@ -338,9 +338,20 @@ impl Mounts {
     }
 
     async fn try_release(&self, HoldAt { leader, hold }: HoldAt) -> bool {
-        self.call_writer(leader, WriterCall::Release { hold })
-            .await
-            .is_ok()
+        let release = WriterCall::Release { hold };
+        if leader == self.peers.node {
+            return self.call_writer(leader, release).await.is_ok();
+        }
+        // Unlike a call to the leader, a plain call also leaves a node whose disk has stalled. The
+        // hold would otherwise block all writers for the rest of its lease.
+        let request = PeerRequest::Writer(release);
+        let called = peer::call(&self.peers.member, leader, &request, LEASE);
+        tokio::select! {
+            biased;
+            called = Box::pin(called) => matches!(called, Ok(PeerResponse::Writer(Ok(_)))),
+            // A deposed leader's holds have ended, and it may never respond.
+            () = self.peers.member.other_leader_elected(leader) => false,
+        }
     }
 
     /// Releases a hold in the background, because its leader may not respond.

@@ -11,6 +11,7 @@ use sqlrep_disk::Loss;
 use sqlrep_node::Node;
 use sqlrep_page_client::ClientError;
 use sqlrep_pages_wire::{CommitKey, FailureKind, Level, Request, Response};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -268,7 +269,40 @@ fn transaction_continues_after_its_node_has_restarted() {
     });
 }
 
+/// Rule 52: a follower whose disk has stalled rejects its client's request for the writer. That
+/// request must not stay in the leader's queue.
+fn writes_resume_at_once_after_a_pause_that_stalled_a_waiting_clients_node() {
+    thread_local!(static IS_PAUSED: Cell<bool> = const { Cell::new(false) });
+    simulated(async || {
+        let mut world = World::new(231);
+        world.cost = |worker| match worker {
+            "log-writer" if IS_PAUSED.get() => Duration::from_millis(6200),
+            _ => Duration::from_micros(50),
+        };
+        let (nodes, leader, follower) = start(&mut world).await;
+        let mut client = connect(&nodes[follower]).await;
+        client.begin(Level::Linearizable).await.unwrap();
+
+        IS_PAUSED.set(true);
+        let began = Instant::now();
+        let first = async {
+            write(&nodes[leader], INCREMENT.to_owned()).await;
+            Instant::now()
+        };
+        let waiting = async {
+            sleep(SECOND / 2).await;
+            IS_PAUSED.set(false);
+            assert!(client.reserve(None, false).await.unwrap());
+            Instant::now()
+        };
+        let (resumed, granted) = tokio::join!(first, waiting);
+        assert!(resumed - began > 6 * SECOND, "the disks didn't pause");
+        assert!(granted - resumed < SECOND, "{:?}", granted - resumed);
+    });
+}
+
 test_in_mode!(page, Page:
+    writes_resume_at_once_after_a_pause_that_stalled_a_waiting_clients_node,
     holder_keeps_the_writer_across_transfers,
     new_leader_does_not_wait_for_a_reclaim_if_no_transaction_is_open,
     holder_keeps_the_writer_across_a_failover,
