@@ -188,7 +188,6 @@ const NODE: Layout = Layout {
         ("rendezvous", 7),
         ("recovery", 8),
         ("node", 9),
-        ("builder", 10),
     ],
     allows_cycles: false,
 };

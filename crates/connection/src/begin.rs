@@ -12,7 +12,7 @@ use crate::error::code;
 use crate::state::Transaction;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::ReadLevel;
-use sqlrep_service::{SessionOptions, WriterWait};
+use sqlrep_service::{OpenOptions, SessionKind, SessionOptions, WriterWait};
 use std::time::Duration;
 
 /// Default idle timeout of a transaction. It is short because a writer blocks other writers.
@@ -91,18 +91,23 @@ impl Connection<'_> {
             idle_max: self.options.idle_max.unwrap_or(IDLE_MAX),
             total_max: self.options.total_max.unwrap_or(TOTAL_MAX),
         };
-        let database = &self.connector.database;
-        let session = match (writes, waits) {
+        let kind = match (writes, waits) {
             (true, true) => {
                 // The session runs on the leader, whichever node opens it.
                 options.level = ReadLevel::Weak;
                 let mut wait = WriterWait::new(self.busy_timeout(), &self.options.client);
                 wait.attempt_of = self.statement_name();
-                database.open_writer(options, wait).await?
+                SessionKind::Writer(wait)
             }
-            (true, false) => database.open(options).await?,
-            (false, _) => database.open_private(options).await?,
+            (true, false) => SessionKind::Locking,
+            (false, _) => SessionKind::Optimistic,
         };
+        let options = OpenOptions {
+            session: options,
+            kind,
+            caller: self.options.caller.clone(),
+        };
+        let session = self.connector.database.open(options).await?;
         if let Some(open) = &mut self.state.transaction {
             open.session = Some(session);
             open.read_only = read_only;

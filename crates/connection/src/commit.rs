@@ -10,7 +10,7 @@ use crate::transaction::first_error;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::{Retry, WriteError};
 use sqlrep_lexer::quote;
-use sqlrep_service::{Committed, End, SessionError, SessionId};
+use sqlrep_service::{CommitKind, CommitOptions, Committed, End, SessionError, SessionId};
 use sqlrep_sql::Statement;
 
 impl Connection<'_> {
@@ -76,11 +76,13 @@ impl Connection<'_> {
     }
 
     async fn commit_session(&self, session: SessionId) -> Result<Committed, SessionError> {
-        let database = &self.connector.database;
-        match self.commit_name() {
-            Some(name) => database.commit_named(session, name).await,
-            None => database.commit_once(session).await,
-        }
+        let options = CommitOptions {
+            kind: self
+                .commit_name()
+                .map_or(CommitKind::Once, CommitKind::Named),
+            caller: self.options.caller.clone(),
+        };
+        self.connector.database.commit(session, options).await
     }
 
     /// Releases all open savepoints. SQLite's COMMIT does that implicitly, but a session requires

@@ -3,6 +3,7 @@
 use crate::retry::{Deduplication, Retryable};
 use crate::state::State;
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
+use sqlrep_service::monitor::Caller;
 use sqlrep_service::{Admin, ConnectionDefaults, Database, QueryOptions, Role};
 use std::borrow::Cow;
 use std::fmt;
@@ -51,6 +52,8 @@ pub struct Options {
     pub writers_wait: bool,
     /// A description of the client, which the status and the log show while it holds the writer.
     pub client: String,
+    /// The client and its user, which the activity and the log of slow queries show.
+    pub caller: Caller,
     /// The idempotency key of a write in autocommit mode, unless the request is [`Retryable`].
     /// Every statement needs a new key.
     #[doc(hidden)]
@@ -266,6 +269,7 @@ impl Connection<'_> {
             level: self.level(),
             bound: self.bound(),
             run_max: self.options.run_max,
+            caller: self.options.caller.clone(),
         }
     }
 }

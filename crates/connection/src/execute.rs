@@ -229,10 +229,8 @@ impl Connection<'_> {
         let options = WriteOptions {
             wait_max: self.options.wait_max.or(default),
             key: self.key(),
-        };
-        let request = match self.options.run_max {
-            Some(timeout) => request.with_timeout(timeout),
-            None => request,
+            run_max: self.options.run_max,
+            caller: self.options.caller.clone(),
         };
         let written = self.connector.database.execute(request, options).await;
         written.map_err(|error| match error {

@@ -13,7 +13,7 @@ use crate::state::Transaction;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::LogIndex;
 use sqlrep_lexer::quote;
-use sqlrep_service::{CallNumber, End, SessionError, SessionId};
+use sqlrep_service::{CallNumber, End, RunOptions, SessionError, SessionId};
 use sqlrep_sql::{Outcome, Reply, Request, SqlError, Statement};
 
 pub(crate) fn no_such_savepoint(name: &str) -> ConnectionError {
@@ -253,7 +253,9 @@ impl Connection<'_> {
                 SessionError::Ended(_) | SessionError::NotFound | SessionError::Unreachable(_)
             )
         };
-        let result = database.run(session, Request::default()).await;
+        let result = database
+            .run(session, Request::default(), RunOptions::default())
+            .await;
         result.err().filter(has_ended)
     }
 
@@ -274,11 +276,13 @@ impl Connection<'_> {
         number: Option<CallNumber>,
         request: Request,
     ) -> Result<Reply, ConnectionError> {
-        let database = &self.connector.database;
-        Ok(match number {
-            Some(number) => database.run_once(session, number, request).await?,
-            None => database.run(session, request).await?,
-        })
+        let caller = self.options.caller.clone();
+        let options = RunOptions { number, caller };
+        Ok(self
+            .connector
+            .database
+            .run(session, request, options)
+            .await?)
     }
 
     /// Returns to autocommit mode if a failed statement rolled back the transaction through

@@ -8,6 +8,7 @@ use crate::input::{Disconnect, Input, PROGRESS_BYTES};
 use crate::request::Request;
 use crate::response::{self, RowMessages};
 use sqlrep_service::Backup;
+use sqlrep_service::monitor::Caller;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
@@ -72,7 +73,7 @@ impl Dqlite {
     pub(crate) async fn serve_connection<S>(
         &self,
         stream: S,
-        client: String,
+        caller: Caller,
         stopping: impl Future<Output = ()> + Send,
     ) -> io::Result<()>
     where
@@ -95,7 +96,7 @@ impl Dqlite {
                 return output.fail(&Failure::new(code::PARSE, text)).await;
             }
         };
-        let mut handler = RequestHandler::new(self, client, has_node_ids);
+        let mut handler = RequestHandler::new(self, caller, has_node_ids);
         let mut stopping = std::pin::pin!(stopping);
         loop {
             tokio::select! {

@@ -14,6 +14,7 @@ use sqlrep_env::Reservation;
 use sqlrep_lexer::StatementKind;
 use sqlrep_service::Backup;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
+use sqlrep_service::monitor::Caller;
 use sqlrep_sql::{Parameter, Statement, Value};
 use std::sync::atomic::Ordering;
 
@@ -46,9 +47,10 @@ pub(crate) struct RequestHandler<'a> {
 }
 
 impl<'a> RequestHandler<'a> {
-    pub(crate) fn new(dqlite: &'a Dqlite, client: String, has_node_ids: bool) -> Self {
+    pub(crate) fn new(dqlite: &'a Dqlite, caller: Caller, has_node_ids: bool) -> Self {
         let mut options = Options::default();
-        options.client = client;
+        options.client = caller.client().unwrap_or("dqlite").to_owned();
+        options.caller = caller;
         // As in dqlite, foreign keys are enabled by default.
         let state = State::default().with_foreign_keys(true);
         Self {

@@ -6,6 +6,7 @@ use crate::failure::code;
 use crate::{Dqlite, response};
 use socket2::{SockRef, TcpKeepalive};
 use sqlrep_access::begins_tls;
+use sqlrep_service::monitor::Caller;
 use sqlrep_service::{ClientProtocol, Listener, ShutdownSignal};
 use std::borrow::Cow;
 use std::io;
@@ -103,7 +104,7 @@ async fn negotiate_tls(
     dqlite: &Dqlite,
     stopping: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
-    let client = format!("dqlite at {}", stream.peer_addr()?);
+    let client = Caller::connected(Dqlite::NAME, stream.peer_addr()?);
     let Some(tls) = &dqlite.options.tls else {
         return dqlite.serve_connection(stream, client, stopping).await;
     };

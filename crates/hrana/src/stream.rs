@@ -60,6 +60,10 @@ impl<'a> Stream<'a> {
         self.texts = texts;
     }
 
+    pub(crate) fn set_caller(&mut self, caller: sqlrep_service::monitor::Caller) {
+        self.connection.options_mut().caller = caller;
+    }
+
     /// Returns the state for the next request, or `None` if the client closed the stream.
     pub(crate) fn into_state(self) -> Option<BatonState> {
         (!self.closed).then(|| BatonState {

@@ -7,6 +7,7 @@ use crate::ws_session::{ClientMessage, MessageKind, WsSession};
 use crate::{Hrana, HranaError, RequestOptions, Rights, render};
 use futures_util::{SinkExt, StreamExt};
 use sqlrep_service::messages::AUTHENTICATION_FAILED;
+use sqlrep_service::monitor::Caller;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, interval, timeout};
@@ -48,6 +49,11 @@ pub trait Authenticator: Send + Sync {
     /// Fails if `token` doesn't allow reading. The default error is [`auth_error`].
     async fn authenticate(&self, token: Option<&str>) -> Result<Rights, HranaError> {
         self.rights(token).await.ok_or_else(auth_error)
+    }
+
+    /// Returns the client, with the user of the last accepted token.
+    fn caller(&self) -> Caller {
+        Caller::default()
     }
 
     /// Returns the handler for the database that the first accepted token has selected, unless that
@@ -273,6 +279,7 @@ impl Hrana {
                 let token = received.jwt.filter(|token| !token.is_empty());
                 let rights = login.insert(Login { token }).authorize(authenticator).await;
                 session.set_rights(rights.map_err(CloseReason::Unauthorized)?);
+                session.set_caller(authenticator.caller());
                 if let Some(hrana) = authenticator.selected() {
                     session.set_handler(hrana);
                 }

@@ -16,6 +16,7 @@ use crate::{Hrana, HranaError, RequestOptions, Rights, offload, render};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::Deserialize;
+use sqlrep_service::monitor::Caller;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum number of open streams per connection.
@@ -114,6 +115,7 @@ struct Job {
     kind: WsRequestKind,
     texts: StoredSql,
     rights: Rights,
+    caller: Caller,
     work: Operation,
     /// Size of the request message.
     bytes: usize,
@@ -191,6 +193,11 @@ impl<'a> WsSession<'a> {
         self.rights = Some(rights);
     }
 
+    /// Sets the caller of subsequent requests, also on the streams that are open.
+    pub(crate) fn set_caller(&mut self, caller: Caller) {
+        self.options.connection.caller = caller;
+    }
+
     /// Returns whether the connection can accept another message.
     pub(crate) const fn has_capacity(&self) -> bool {
         self.open < REQUESTS_MAX && self.bytes < self.hrana.limits.message_bytes_max
@@ -229,6 +236,7 @@ impl<'a> WsSession<'a> {
                     kind,
                     texts,
                     rights,
+                    caller: self.options.connection.caller.clone(),
                     work,
                     bytes,
                 };
@@ -444,6 +452,7 @@ async fn run(id: i32, mut state: StreamState<'_>, job: Job) -> Completion<'_> {
         bytes,
         ..
     } = job;
+    state.stream.set_caller(job.caller);
     state.stream.start_request(job.rights, job.texts);
     let (result, closed) = match job.work {
         Operation::Close => {

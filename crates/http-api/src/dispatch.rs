@@ -63,6 +63,7 @@ impl Router {
                         raw_query,
                         headers: &head.headers,
                         params,
+                        caller: Caller::default(),
                     };
                     let revocation = self.authorizer.revocation();
                     let result = {
@@ -121,11 +122,16 @@ impl Router {
         if route.concerns_database() {
             call.database = self.select(&selector, Login::from_call(call)).await?;
         }
-        Caller::set_cancel_key(call.cancel_key()?);
-        if let Some(needs) = route.permissions(call.method) {
-            let cache = &permit.auth_cache;
-            self.authorizer.authorize(call, needs, cache).await?;
-        }
+        let caller = permit.caller.clone().with_cancel_key(call.cancel_key()?);
+        let user = match route.permissions(call.method) {
+            Some(needs) => {
+                self.authorizer
+                    .authorize(call, needs, &permit.auth_cache)
+                    .await?
+            }
+            None => None,
+        };
+        call.caller = caller.with_user(user.as_deref());
         if !route.accepts(call.method) {
             return Err(ApiError::MethodNotAllowed);
         }

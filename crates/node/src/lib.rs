@@ -4,17 +4,21 @@
 //! This example runs three nodes in one process:
 //!
 //! ```
-//! use sqlrep_node::{Mode, Node};
+//! use sqlrep_node::{Node, NodeOptions};
 //! use sqlrep_sql::Request;
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let data = tempfile::tempdir()?;
 //! # let data = data.path();
-//! let node = |name| Node::builder(data.join(name)).mode(Mode::Statement);
-//! let first = node("1").start().await?;
-//! let second = node("2").join([first.raft_address()]).start().await?;
-//! let third = node("3").join([first.raft_address()]).start().await?;
+//! let start = async |name, join: Option<&Node>| {
+//!     let mut options = NodeOptions::new(data.join(name));
+//!     options.join.extend(join.map(|node| node.raft_address().to_owned()));
+//!     Box::pin(Node::start(options)).await
+//! };
+//! let first = start("1", None).await?;
+//! let second = start("2", Some(&first)).await?;
+//! let third = start("3", Some(&first)).await?;
 //! second.entered().await?;
 //! third.entered().await?;
 //! second.execute(Request::execute("CREATE TABLE t (x)")).await?;
@@ -33,7 +37,6 @@
 
 mod activity;
 mod backup;
-mod builder;
 mod changes;
 pub mod check;
 mod cluster;
@@ -66,7 +69,6 @@ mod timeouts;
 
 #[doc(hidden)]
 pub use backup::LastNode;
-pub use builder::NodeBuilder;
 pub use cluster::JoinState;
 pub use error::{Failure, NodeError, listen_remedy};
 pub use inline::mark_client_thread;

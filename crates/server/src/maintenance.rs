@@ -124,7 +124,7 @@ async fn run_on_named(node: &Node, job: Job, visited: &mut Visited) -> Result<()
 async fn optimize(database: &dyn Database) -> Result<(), String> {
     let options = WriteOptions {
         wait_max: Some(OPTIMIZE_WAIT_MAX),
-        key: None,
+        ..WriteOptions::default()
     };
     let request = Request::execute("PRAGMA optimize");
     let response = database.execute(request, options).await;

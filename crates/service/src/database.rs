@@ -1,10 +1,10 @@
 //! The [`Database`] trait for queries and writes, with its options and responses.
 
-use crate::monitor::Listing;
+use crate::monitor::{Caller, Listing};
 use crate::{Session, SessionError, SessionOptions, Sessions};
 use async_trait::async_trait;
 use sqlrep_core::{EntryId, IdempotencyKey, ReadBound, ReadError, ReadLevel, WriteError};
-use sqlrep_sql::{Outcome, Reply, Request};
+use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
 /// Options for a write.
@@ -15,6 +15,36 @@ pub struct WriteOptions {
     pub wait_max: Option<Duration>,
     /// Idempotency key. Requests with the same key are executed once and get the same response.
     pub key: Option<IdempotencyKey>,
+    /// Maximum execution time of the SQL. It applies only in page mode, where one node executes it.
+    pub run_max: Option<Duration>,
+    /// The client that has sent the write.
+    pub caller: Caller,
+}
+
+/// One write of a [batch](Database::execute_batch).
+#[derive(Clone)]
+pub struct BatchedWrite {
+    /// The statements.
+    pub request: Request,
+    /// The idempotency key, with which the batch can be repeated.
+    pub key: IdempotencyKey,
+    /// See [`WriteOptions::run_max`].
+    pub run_max: Option<Duration>,
+    /// The result of [`Database::list_queued`], if the write has waited in a queue.
+    pub listing: Option<Listing>,
+}
+
+impl BatchedWrite {
+    /// Returns a write without a time limit or a listing.
+    #[must_use]
+    pub const fn new(request: Request, key: IdempotencyKey) -> Self {
+        Self {
+            request,
+            key,
+            run_max: None,
+            listing: None,
+        }
+    }
 }
 
 /// Options for a query.
@@ -26,6 +56,8 @@ pub struct QueryOptions {
     pub bound: ReadBound,
     /// Maximum execution time of the SQL. With `None`, only the node's own limit applies.
     pub run_max: Option<Duration>,
+    /// The client that has sent the query.
+    pub caller: Caller,
 }
 
 impl QueryOptions {
@@ -37,6 +69,7 @@ impl QueryOptions {
             level: ReadLevel::Linearizable,
             bound: ReadBound::default(),
             run_max: None,
+            caller: Caller::default(),
         }
     }
 }
@@ -54,32 +87,9 @@ pub struct Response {
     /// Whether this is the stored response to an earlier request with the same idempotency key. If
     /// so, `entry` is the entry of that earlier request.
     pub replayed: bool,
-}
-
-/// The response to a write, and its effect on the database.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct Executed {
-    /// The response.
-    pub answer: Response,
-    /// Whether the request failed without changing anything. Errors in the reply don't imply this:
-    /// `INSERT OR FAIL` keeps the rows before the error.
+    /// Whether this is a write that failed without changing anything. Errors in the reply don't
+    /// imply this: `INSERT OR FAIL` keeps the rows before the error.
     pub failed: bool,
-}
-
-impl Executed {
-    /// Derives the effect from a reply. `transaction` is [`Request::is_transaction`].
-    #[must_use]
-    pub fn new(mut answer: Response, transaction: bool) -> Self {
-        let reply = &mut answer.reply;
-        let partly_applied = reply.take_partly_applied();
-        let is_error = |outcome| matches!(outcome, &Outcome::Failed(_));
-        let failed = match transaction {
-            true => reply.outcomes.iter().any(is_error),
-            false => reply.all_failed() && !partly_applied,
-        };
-        Self { answer, failed }
-    }
 }
 
 /// The cluster's database, accessible from any node and in either replication mode. Requests are
@@ -98,21 +108,6 @@ pub trait Database: Sessions {
         options: WriteOptions,
     ) -> Result<Response, WriteError>;
 
-    /// Like [`execute`](Self::execute), and also reports whether the request failed without effect.
-    ///
-    /// # Errors
-    ///
-    /// As [`execute`](Self::execute).
-    async fn execute_with_effect(
-        &self,
-        request: Request,
-        options: WriteOptions,
-    ) -> Result<Executed, WriteError> {
-        let transaction = request.is_transaction();
-        let answer = self.execute(request, options).await?;
-        Ok(Executed::new(answer, transaction))
-    }
-
     /// Makes one attempt to execute independent requests in order, in a single log entry if
     /// possible.
     ///
@@ -120,35 +115,22 @@ pub trait Database: Sessions {
     /// The remaining requests were not attempted. A request never overtakes an earlier request that
     /// can be retried. If a request [was not started](Reply::is_not_started), retry it under its
     /// key's [successor](IdempotencyKey::successor). Retry any other request under the same key.
-    async fn execute_batch(
-        &self,
-        writes: Vec<(Request, IdempotencyKey)>,
-    ) -> Vec<Result<Executed, WriteError>> {
-        let Some((request, key)) = writes.into_iter().next() else {
+    async fn execute_batch(&self, writes: Vec<BatchedWrite>) -> Vec<Result<Response, WriteError>> {
+        let Some(first) = writes.into_iter().next() else {
             return Vec::new();
         };
         let options = WriteOptions {
-            wait_max: None,
-            key: Some(key),
+            key: Some(first.key),
+            run_max: first.run_max,
+            ..WriteOptions::default()
         };
-        vec![self.execute_with_effect(request, options).await]
+        vec![self.execute(first.request, options).await]
     }
 
     /// Lists a write that the caller has queued, so that an operator can see and cancel it. Returns
     /// `None` if the database has no such list.
-    #[doc(hidden)]
-    fn list_queued(&self, _request: &Request) -> Option<Listing> {
+    fn list_queued(&self, _request: &Request, _caller: &Caller) -> Option<Listing> {
         None
-    }
-
-    /// Like [`execute_batch`](Self::execute_batch), for writes with their listings.
-    #[doc(hidden)]
-    async fn execute_listed(
-        &self,
-        writes: Vec<(Request, IdempotencyKey)>,
-        _listed: Vec<Option<Listing>>,
-    ) -> Vec<Result<Executed, WriteError>> {
-        self.execute_batch(writes).await
     }
 
     /// Checks a request against the limits that can be verified without executing it.

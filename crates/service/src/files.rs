@@ -56,13 +56,15 @@ pub struct Backup {
     pub pieces: Box<dyn ByteStream>,
 }
 
-/// Restrictions on loading a database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Options for loading a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadOptions {
     /// Accept only a SQLite file, and reject SQL text.
     pub only_file: bool,
     /// Load only if the database has never been written to.
     pub only_if_empty: bool,
+    /// The client that has sent the file.
+    pub caller: crate::monitor::Caller,
 }
 
 /// The result of a successful load.

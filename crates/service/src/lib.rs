@@ -51,7 +51,7 @@ pub use admin::{
 };
 pub use backup::{AutoBackupStatus, BackupStatus};
 pub use changes::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, WebhookStatus};
-pub use database::{Database, Executed, QueryOptions, Response, WriteOptions};
+pub use database::{BatchedWrite, Database, QueryOptions, Response, WriteOptions};
 pub use extensions::{ExtensionFile, ExtensionStatus};
 pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};
@@ -59,9 +59,10 @@ pub use metrics::{METRICS, Metric, MetricValue, metric_help};
 #[doc(hidden)]
 pub use rewind::{RewindOptions, RewindTarget, Rewound};
 pub use session::{
-    CALLS_BYTES_MAX, CallNumber, CommitName, Committed, End, FoundCommit, InvalidSessionId,
-    SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions,
-    Sessions, WRITER_WAIT_MAX,
+    CALLS_BYTES_MAX, CallNumber, CommitKind, CommitName, CommitOptions, Committed, End,
+    FoundCommit, InvalidSessionId, OpenOptions, RunOptions, SESSION_IDLE, SESSION_MAX,
+    SESSION_TOTAL, Session, SessionError, SessionId, SessionKind, SessionOptions, Sessions,
+    WRITER_WAIT_MAX,
 };
 pub use tasks::{Task, TaskOutcome, TaskStatus};
 pub use writer::{ConnectionDefaults, WriterWait};

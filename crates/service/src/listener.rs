@@ -179,7 +179,7 @@ async fn accept_loop<P: ClientProtocol>(
                     permit,
                     shutdown.clone(),
                 );
-                connections.spawn(crate::monitor::Caller::scope(P::NAME, peer, serve));
+                connections.spawn(serve);
             }
             None if has_descriptor && rejecting.len() < REJECTING_MAX => {
                 rejecting.spawn(reject(stream, protocol.rejection()));

@@ -6,6 +6,7 @@
 //! every further call fails with the reason, so a statement never runs in autocommit mode by
 //! accident.
 
+use crate::monitor::Caller;
 use crate::{ConnectionDefaults, WriterWait};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -330,53 +331,116 @@ pub struct CommitName {
 pub enum FoundCommit {
     /// The transaction was committed at this index.
     Committed(LogIndex),
-    /// The transaction has not been committed. Pass this name to [`Sessions::commit_named`].
+    /// The transaction has not been committed. Commit it with [`CommitKind::Named`] and this name.
     Absent(CommitName),
+}
+
+/// How a session that may write is isolated from other writers.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum SessionKind {
+    /// The session runs on the leader, and an immediate one waits there for the write lock, for up
+    /// to [`WRITER_WAIT_MAX`]. In statement mode, this requires
+    /// [`ConnectionDefaults::writers_wait`], and the session is optimistic otherwise.
+    #[default]
+    Locking,
+    /// Like `Locking`, but the session is always immediate, and waits as specified. It waits in
+    /// arrival order with all other writes, and its COMMIT can't conflict.
+    Writer(WriterWait),
+    /// The session runs on this node, and never blocks other writers. Its writes are private until
+    /// COMMIT, which fails with [`WriteError::Conflict`] if the results that it saw have changed.
+    Optimistic,
+}
+
+/// Options for [`Sessions::open`]. Only `session` is sent to other nodes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct OpenOptions {
+    /// The transaction's type, snapshot and timeouts.
+    pub session: SessionOptions,
+    /// The isolation from other writers.
+    pub kind: SessionKind,
+    /// The client that opens the session.
+    pub caller: Caller,
+}
+
+impl OpenOptions {
+    /// Returns the options for a session of this process.
+    #[must_use]
+    pub fn new(session: SessionOptions, kind: SessionKind) -> Self {
+        Self {
+            session,
+            kind,
+            caller: Caller::default(),
+        }
+    }
+}
+
+impl From<SessionOptions> for OpenOptions {
+    fn from(session: SessionOptions) -> Self {
+        Self::new(session, SessionKind::Locking)
+    }
+}
+
+/// Options for [`Sessions::run`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RunOptions {
+    /// With a number, the statements run at most once. A retry returns the stored reply, even if it
+    /// arrives through another node.
+    pub number: Option<CallNumber>,
+    /// The client that has sent the statements.
+    pub caller: Caller,
+}
+
+impl From<CallNumber> for RunOptions {
+    fn from(number: CallNumber) -> Self {
+        Self {
+            number: Some(number),
+            ..Self::default()
+        }
+    }
+}
+
+/// What a repetition of a COMMIT does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CommitKind {
+    /// Nothing is recorded, so the outcome stays unknown if the response is lost.
+    #[default]
+    Plain,
+    /// The session commits at most once. If the response is lost or the session's node fails, the
+    /// call determines the outcome, unless the cluster has no leader for a long time.
+    Once,
+    /// Like `Once`, and at most one session commits under this name.
+    Named(CommitName),
+}
+
+/// Options for [`Sessions::commit`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct CommitOptions {
+    /// Whether the COMMIT can be repeated.
+    pub kind: CommitKind,
+    /// The client that has sent the COMMIT.
+    pub caller: Caller,
+}
+
+impl From<CommitKind> for CommitOptions {
+    fn from(kind: CommitKind) -> Self {
+        Self {
+            kind,
+            ..Self::default()
+        }
+    }
 }
 
 /// Access to the cluster's sessions by id, for protocols whose clients keep the id between calls.
 #[async_trait]
 pub trait Sessions: Send + Sync {
-    /// Opens a session. A session that may write is opened on the leader, and an immediate session
-    /// waits there for the write lock. In statement mode, this requires
-    /// [`ConnectionDefaults::writers_wait`], and the session is optimistic otherwise.
+    /// Opens a session.
     ///
     /// # Errors
     ///
     /// Fails if too many sessions are open or the snapshot is unavailable. Returns
     /// [`WriteError::NotLeader`] if there is no leader, and [`WriteError::Expired`] if the wait for
-    /// the write lock exceeds [`WRITER_WAIT_MAX`] or the session's total duration.
-    async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError>;
-
-    /// Opens an optimistic session on this node, which never blocks other writers. Its writes are
-    /// private until COMMIT, and the COMMIT fails with [`WriteError::Conflict`] if the results that
-    /// the session saw have changed.
-    ///
-    /// # Errors
-    ///
-    /// See [`open`](Self::open), except that this method never waits for the write lock.
-    async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.open(options).await
-    }
-
-    /// Opens a session that holds the cluster's writer from its start, so that its COMMIT can't
-    /// conflict. The session waits for the writer in arrival order, together with all other writes.
-    ///
-    /// In statement mode, this requires [`ConnectionDefaults::writers_wait`]. Without that setting,
-    /// the session is optimistic.
-    ///
-    /// # Errors
-    ///
-    /// See [`open`](Self::open). Returns [`WriteError::Expired`] if other transactions hold the
-    /// writer for longer than `wait` allows.
-    async fn open_writer(
-        &self,
-        options: SessionOptions,
-        _wait: WriterWait,
-    ) -> Result<SessionId, SessionError> {
-        let begin = Begin::Immediate;
-        self.open(SessionOptions { begin, ..options }).await
-    }
+    /// the write lock exceeds its limit or the session's total duration.
+    async fn open(&self, options: OpenOptions) -> Result<SessionId, SessionError>;
 
     /// Returns the current defaults for driver connections.
     fn connection_defaults(&self) -> ConnectionDefaults {
@@ -392,44 +456,29 @@ pub trait Sessions: Send + Sync {
     /// Returns a [`SessionError`]. [`WriteError::Unknown`] means that the response was lost and the
     /// statements may have been executed. [`WriteError::Expired`] means that the first write of a
     /// deferred session timed out waiting for the write lock; the session can still read.
-    async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError>;
-
-    /// Runs statements at most once per call number. A retry returns the stored reply, even if it
-    /// arrives through another node.
     ///
-    /// # Errors
-    ///
-    /// See [`run`](Self::run). A retry fails with [`SessionError::ReplyNotKept`] after a call with
-    /// a higher `turn`, or if the stored replies exceeded [`CALLS_BYTES_MAX`].
-    async fn run_once(
+    /// A numbered retry fails with [`SessionError::ReplyNotKept`] after a call with a higher
+    /// `turn`, or if the stored replies exceeded [`CALLS_BYTES_MAX`].
+    async fn run(
         &self,
         session: SessionId,
-        number: CallNumber,
         request: Request,
-    ) -> Result<Reply, SessionError> {
-        let _ = number;
-        self.run(session, request).await
-    }
+        options: RunOptions,
+    ) -> Result<Reply, SessionError>;
 
     /// Commits the transaction.
     ///
     /// # Errors
     ///
-    /// Returns a [`SessionError`]. A private session fails with [`WriteError::Conflict`] if the
-    /// results that it saw have changed.
-    async fn commit(&self, session: SessionId) -> Result<Committed, SessionError>;
-
-    /// Commits the transaction at most once, so that the call can be retried. If the response is
-    /// lost or the session's node fails, this method determines the outcome.
-    ///
-    /// # Errors
-    ///
-    /// See [`commit`](Self::commit). Returns [`End::Committed`] if an earlier call committed the
-    /// transaction, or if the commit is known only from the log. Returns [`End::Unknown`] only if
-    /// the cluster has no leader for a long time.
-    async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
-        self.commit(session).await
-    }
+    /// Returns a [`SessionError`]. An optimistic session fails with [`WriteError::Conflict`] if the
+    /// results that it saw have changed. Unless the COMMIT is plain, [`End::Committed`] means that
+    /// an earlier call or another session of that name has committed, or that the commit is known
+    /// only from the log.
+    async fn commit(
+        &self,
+        session: SessionId,
+        options: CommitOptions,
+    ) -> Result<Committed, SessionError>;
 
     /// Looks up whether a transaction was committed under `name`.
     ///
@@ -438,20 +487,6 @@ pub trait Sessions: Send + Sync {
     /// [`SessionError::Read`] if the node can't confirm that it is up to date.
     async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
         Ok(FoundCommit::Absent(CommitName { name, attempt: 0 }))
-    }
-
-    /// Like [`commit_once`](Self::commit_once), but at most one session commits under `name`.
-    ///
-    /// # Errors
-    ///
-    /// See [`commit_once`](Self::commit_once). Also returns [`End::Committed`] if another session
-    /// committed under `name`.
-    async fn commit_named(
-        &self,
-        session: SessionId,
-        _name: CommitName,
-    ) -> Result<Committed, SessionError> {
-        self.commit_once(session).await
     }
 
     /// Rolls back the transaction. Succeeds if it was already rolled back.

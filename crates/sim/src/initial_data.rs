@@ -187,7 +187,7 @@ impl Process {
             1 => {
                 let key = IdempotencyKey::new(&random.any().to_string()).expect("the key is short");
                 node.database()
-                    .execute_batch(vec![(request, key)])
+                    .execute_batch(vec![sqlrep_service::BatchedWrite::new(request, key)])
                     .await
                     .remove(0)?;
             }
@@ -211,11 +211,7 @@ impl Process {
 
     async fn check_tables(&self, node: &Node) -> Result<(), SourceError> {
         let acknowledged = self.observed.borrow().acknowledged.clone();
-        let options = QueryOptions {
-            level: ReadLevel::Linearizable,
-            bound: ReadBound::default(),
-            run_max: None,
-        };
+        let options = QueryOptions::linearizable();
         let response = node
             .query(Request::query("SELECT name FROM sqlite_schema"), options)
             .await?;

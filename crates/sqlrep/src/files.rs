@@ -102,7 +102,7 @@ impl Transfer {
     async fn load(self, path: PathBuf) -> Result<()> {
         let options = sqlrep_service::LoadOptions {
             only_file: true,
-            only_if_empty: false,
+            ..Default::default()
         };
         let mut failures = 0;
         let loaded = loop {

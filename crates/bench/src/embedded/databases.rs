@@ -15,7 +15,7 @@ use futures_util::future::try_join_all;
 use sqlrep_env::{Clock, memory};
 use sqlrep_node::Node;
 use sqlrep_service::catalog::{DEFAULT_DATABASE, NamedDatabase};
-use sqlrep_service::{Role, SessionOptions};
+use sqlrep_service::{CommitOptions, Role, RunOptions, SessionOptions};
 use sqlrep_sql::{Begin, Request};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -61,12 +61,18 @@ impl Work {
             return write(database, Request::execute(INSERT)).await;
         }
         let options = SessionOptions::new(Begin::Immediate);
-        let session = database.open(options).await.map_err(failed)?;
-        let reply = database.run(session, Request::execute(INSERT)).await;
+        let session = database.open(options.into()).await.map_err(failed)?;
+        let reply = database
+            .run(session, Request::execute(INSERT), RunOptions::default())
+            .await;
         if reply.map_err(failed)?.all_failed() {
             return Err(failed("an INSERT failed"));
         }
-        database.commit(session).await.map(drop).map_err(failed)
+        database
+            .commit(session, CommitOptions::default())
+            .await
+            .map(drop)
+            .map_err(failed)
     }
 }
 

@@ -210,8 +210,7 @@ async fn run(database: &dyn Database, job: Job) -> Result<(), BenchError> {
     }
     let options = QueryOptions {
         level: ReadLevel::Weak,
-        bound: ReadBound::default(),
-        run_max: None,
+        ..QueryOptions::linearizable()
     };
     let response = database.query(job.request(), options).await?;
     match response.reply.outcomes.first() {

@@ -17,7 +17,6 @@ use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
 use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};
 use sqlrep_hrana::Rights;
 use sqlrep_service::gate::{Gate, OwnerCheck};
-use sqlrep_service::monitor::Caller;
 use sqlrep_service::users::UserStore;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -211,20 +210,19 @@ impl Authorizer {
         self.jwt_keys.as_deref().filter(|_| needs_jwt)
     }
 
-    /// Checks that a request has all of the permissions in `needs`.
+    /// Checks that a request has all of the permissions in `needs`. Returns the verified user.
     pub(crate) async fn authorize(
         &self,
         call: &Call<'_>,
         needs: &'static [Permission],
         cache: &AuthCache,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Option<String>, ApiError> {
         let grants = |access: JwtAccess| needs.iter().all(|need| access.allows(*need));
         let is_data = !needs.is_empty() && grants(JwtAccess::ReadWrite);
         if is_data
             && let Some(access) = self.verify_jwt(bearer_token(header(call)), &call.database)?
         {
-            Caller::set_user(None);
-            return allow_if(grants(access));
+            return allow_if(grants(access)).map(|()| None);
         }
         if let Some(users) = &self.users {
             allow_if(
@@ -233,13 +231,17 @@ impl Authorizer {
                     .await,
             )?;
             let credentials = Credentials::from_basic_header(header(call));
-            set_user(users, credentials.as_ref(), needs, &call.database);
-            return Ok(());
+            return Ok(verified_user(
+                users,
+                credentials.as_ref(),
+                needs,
+                &call.database,
+            ));
         }
         if self.has_jwt_keys() {
             // Probes have no token, and without users there is no way to grant `ready`.
             let is_public = needs.iter().all(|need| *need == Ready);
-            return is_public.then_some(()).ok_or(ApiError::UserRequired);
+            return is_public.then_some(None).ok_or(ApiError::UserRequired);
         }
         if !header(call).is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -247,29 +249,29 @@ impl Authorizer {
                  disabled and all requests are allowed"
             );
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Returns a client's rights for the libSQL protocol. Fails if the client may not read.
+    /// Returns a client's rights for the libSQL protocol, and its verified user. Fails if
+    /// the client may not read.
     pub(crate) async fn driver_rights(
         &self,
         login: Login<'_>,
         database: &str,
-    ) -> Result<Rights, ApiError> {
+    ) -> Result<(Rights, Option<String>), ApiError> {
         if let Some(access) = self.verify_jwt(login.token, database)? {
-            Caller::set_user(None);
             let write = access.allows(Execute);
-            return Ok(Rights { write });
+            return Ok((Rights { write }, None));
         }
         let Some(users) = &self.users else {
-            return Ok(Rights { write: true });
+            return Ok((Rights { write: true }, None));
         };
         let credentials = login.credentials();
         let granted = users.allowed_in(credentials.as_ref(), &[Query], &[Execute], database);
         let granted = granted.await.ok_or(ApiError::Unauthorized)?;
-        set_user(users, credentials.as_ref(), &[Query, Execute], database);
+        let user = verified_user(users, credentials.as_ref(), &[Query, Execute], database);
         let write = granted.contains(&Execute);
-        Ok(Rights { write })
+        Ok((Rights { write }, user))
     }
 
     /// Checks that a client may use `/dump`. Any valid JWT suffices, as on a libSQL server. A user
@@ -358,16 +360,16 @@ impl Authorizer {
     }
 }
 
-/// Records the user of a request that was granted `needs`. If anyone has these permissions, no
+/// Returns the user of a request that was granted `needs`. If anyone has these permissions, no
 /// password was verified, and the client could claim any name.
-fn set_user(
+fn verified_user(
     users: &Users,
     credentials: Option<&Credentials>,
     needs: &[Permission],
     database: &str,
-) {
+) -> Option<String> {
     let verified = credentials.filter(|_| !users.allows_anyone(needs, database));
-    Caller::set_user(verified.map(Credentials::user));
+    verified.map(|credentials| credentials.user().to_owned())
 }
 
 fn allow_if(is_allowed: bool) -> Result<(), ApiError> {

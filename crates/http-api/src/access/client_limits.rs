@@ -44,6 +44,8 @@ pub(crate) struct ConnectionPermit {
     address: IpAddr,
     /// The client's own address.
     pub(crate) client: IpAddr,
+    /// The client as the activity shows it, without a user.
+    pub(crate) caller: sqlrep_service::monitor::Caller,
     pub(crate) bodies: Arc<MemoryBudget>,
     pub(crate) auth_cache: AuthCache,
     /// The reason why the owner of the connection gets only probes and metrics.
@@ -107,6 +109,7 @@ impl ClientLimiter {
             limiter: self.clone(),
             address,
             client: client.to_canonical(),
+            caller: sqlrep_service::monitor::Caller::default(),
             bodies: caller.bodies.clone(),
             auth_cache: AuthCache::default(),
             denial: None,

@@ -189,6 +189,7 @@ where
     });
     let options = LoadOptions {
         only_file,
+        caller: call.caller.clone(),
         ..LoadOptions::default()
     };
     let database = &*router.selected(call).await?.admin;

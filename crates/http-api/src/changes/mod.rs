@@ -113,8 +113,7 @@ async fn warn_of_unknown_tables(database: &dyn Database, tables: &TableFilter) -
     let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
     let options = QueryOptions {
         level: ReadLevel::None,
-        bound: ReadBound::default(),
-        run_max: None,
+        ..QueryOptions::linearizable()
     };
     let query = database.query(Request::query(sql), options);
     let Ok(Ok(response)) = timeout(TABLE_NAMES_WAIT_MAX, query).await else {

@@ -12,10 +12,11 @@
 use super::counts::Counted;
 use crate::body_memory::BodyMemory;
 use sqlrep_core::{IdempotencyKey, LogIndex, Retry, WriteError};
-use sqlrep_service::Executed;
 use sqlrep_service::monitor::Listing;
+use sqlrep_service::{BatchedWrite, Response};
 use sqlrep_sql::{Outcome, Request};
 use std::collections::VecDeque;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// A request that the leader fails to execute this many times is dropped, so that it doesn't block
@@ -31,6 +32,8 @@ pub(crate) struct Queued {
     pub(crate) request: Request,
     /// The client's `Idempotency-Key`.
     pub(crate) key: Option<IdempotencyKey>,
+    /// The parameter `db_timeout`.
+    pub(crate) run_max: Option<Duration>,
     pub(crate) bytes: usize,
     /// Memory reserved for the request body, released on drop.
     pub(crate) _reservation: BodyMemory,
@@ -44,20 +47,20 @@ pub(crate) struct Queued {
 pub(crate) struct Completion {
     /// The messages of the request's SQL errors.
     pub(crate) errors: Vec<String>,
-    /// See [`Executed::failed`].
+    /// See [`Response::failed`].
     pub(crate) failed: bool,
 }
 
-impl From<Executed> for Completion {
-    fn from(executed: Executed) -> Self {
+impl From<Response> for Completion {
+    fn from(response: Response) -> Self {
         let message = |outcome| match outcome {
             Outcome::Failed(error) => Some(error.client_message().into_owned()),
             _ => None,
         };
-        let outcomes = executed.answer.reply.outcomes.into_iter();
+        let outcomes = response.reply.outcomes.into_iter();
         Self {
             errors: outcomes.filter_map(message).collect(),
-            failed: executed.failed,
+            failed: response.failed,
         }
     }
 }
@@ -110,23 +113,26 @@ impl Batch {
         Some((self.0.pop_front()?.queued, result))
     }
 
-    /// Returns the writes for the next attempt, and their listings. The lists are empty
-    /// if all requests have a result.
-    pub(super) fn next_attempt(&self) -> (Vec<(Request, IdempotencyKey)>, Vec<Option<Listing>>) {
-        let (mut writes, mut listed) = (Vec::new(), Vec::new());
+    /// Returns the writes for the next attempt, which are none if all requests have a result.
+    pub(super) fn next_attempt(&self) -> Vec<BatchedWrite> {
+        let mut writes = Vec::new();
         for pending in self.0.iter().filter(|pending| pending.result.is_none()) {
             // If the leader fails on one request, the whole log entry fails, so a request that has
             // failed before is sent alone.
             let goes_alone = pending.leader_failures > 0;
             if writes.is_empty() || !goes_alone {
-                writes.push((pending.queued.request.clone(), pending.key.clone()));
-                listed.push(pending.queued.listing.clone());
+                writes.push(BatchedWrite {
+                    request: pending.queued.request.clone(),
+                    key: pending.key.clone(),
+                    run_max: pending.queued.run_max,
+                    listing: pending.queued.listing.clone(),
+                });
             }
             if goes_alone {
                 break;
             }
         }
-        (writes, listed)
+        writes
     }
 
     /// Records the results of an attempt. `known` returns a log index for new keys.
@@ -136,7 +142,7 @@ impl Batch {
     /// Fails if the attempt made no progress. The caller should back off before it retries.
     pub(super) fn record(
         &mut self,
-        results: Vec<Result<Executed, WriteError>>,
+        results: Vec<Result<Response, WriteError>>,
         known: impl Fn() -> LogIndex,
     ) -> Result<(), WriteError> {
         let mut results = results.into_iter();
@@ -149,7 +155,7 @@ impl Batch {
             };
             // Requests run in order. If this request ran for the first time, no earlier attempt can
             // have run any later request.
-            never_ran |= result.as_ref().is_ok_and(|done| !done.answer.replayed);
+            never_ran |= result.as_ref().is_ok_and(|done| !done.replayed);
             match pending.record(result, &known) {
                 Ok(()) => progress = true,
                 Err(error) => first_error = first_error.or(Some(error)),
@@ -167,11 +173,11 @@ impl Pending {
     /// pause.
     fn record(
         &mut self,
-        result: Result<Executed, WriteError>,
+        result: Result<Response, WriteError>,
         known: impl Fn() -> LogIndex,
     ) -> Result<(), WriteError> {
         let error = match result {
-            Ok(done) if done.answer.reply.is_not_started(&self.queued.request) => {
+            Ok(done) if done.reply.is_not_started(&self.queued.request) => {
                 (self.key, self.in_doubt) = (self.key.successor(), false);
                 return Ok(());
             }

@@ -250,15 +250,12 @@ impl Writer {
             while let Some((queued, result)) = batch.pop_finished() {
                 Self::report(queued, result);
             }
-            let (writes, listed) = batch.next_attempt();
+            let writes = batch.next_attempt();
             if writes.is_empty() {
                 return;
             }
-            let results = self.database.execute_listed(writes, listed).await;
-            let entries = results
-                .iter()
-                .flatten()
-                .filter_map(|done| done.answer.entry);
+            let results = self.database.execute_batch(writes).await;
+            let entries = results.iter().flatten().filter_map(|done| done.entry);
             self.committed = entries.fold(self.committed, |max, entry| max.max(entry.index));
             match batch.record(results, || self.known_index()) {
                 Ok(()) => backoff = BACKOFF,

@@ -29,6 +29,8 @@ pub(crate) struct Call<'a> {
     pub(crate) raw_query: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
     pub(crate) params: Params<'a>,
+    /// The client, once the request has been authorized.
+    pub(crate) caller: sqlrep_service::monitor::Caller,
 }
 
 impl Call<'_> {

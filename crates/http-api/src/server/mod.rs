@@ -22,6 +22,7 @@ use eager_poll::poll_eagerly;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use sqlrep_service::monitor::Caller;
 use sqlrep_service::{ClientProtocol, Listener, Metric, ShutdownSignal};
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -140,6 +141,10 @@ async fn serve(
     mut shutdown: ShutdownSignal,
 ) {
     permit.denial = router.authorizer.gate.check_owner(&stream).await.err();
+    match stream.peer_addr() {
+        Ok(peer) => permit.caller = Caller::connected(Router::NAME, peer),
+        Err(error) => return tracing::debug!(%error, "the client has already disconnected"),
+    }
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "failed to set TCP_NODELAY; responses may be delayed");
     }
@@ -188,7 +193,7 @@ async fn serve_requests(
         }
     };
     match result {
-        Ok(()) => Box::pin(upgrade.serve_websocket(&router, permit.client, shutdown)).await,
+        Ok(()) => Box::pin(upgrade.serve_websocket(&router, &permit, shutdown)).await,
         Err(error) => tracing::debug!(%error, "HTTP connection failed"),
     }
 }

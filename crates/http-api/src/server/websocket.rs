@@ -22,8 +22,8 @@ use sqlrep_hrana::{
     accept_key, auth_error, subprotocol,
 };
 use sqlrep_service::ShutdownSignal;
+use sqlrep_service::monitor::Caller;
 use std::borrow::Cow;
-use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
@@ -100,7 +100,7 @@ impl Upgrade {
     pub(crate) async fn serve_websocket(
         &self,
         router: &Router,
-        client: IpAddr,
+        permit: &ConnectionPermit,
         mut shutdown: ShutdownSignal,
     ) {
         let upgrade = self.0.lock().take();
@@ -110,13 +110,14 @@ impl Upgrade {
         match upgrade.await {
             Ok(socket) => {
                 let mut options = RequestOptions::default();
-                options.connection.client = format!("Hrana over WebSocket from {client}");
+                options.connection.client = format!("Hrana over WebSocket from {}", permit.client);
                 let selected = OnceCell::new();
                 let authenticator = Client {
                     router,
                     selector,
                     selected,
                     revocation: router.authorizer.revocation(),
+                    caller: Lock::new(permit.caller.clone()),
                 };
                 let session = router.hrana.serve_websocket_with(
                     TokioIo::new(socket),
@@ -142,6 +143,8 @@ struct Client<'a> {
     /// The name of the database, and its handler.
     selected: OnceCell<(Cow<'static, str>, Hrana)>,
     revocation: Option<Arc<Revocation>>,
+    /// The client, with the user of the last accepted token.
+    caller: Lock<Caller>,
 }
 
 impl Client<'_> {
@@ -154,12 +157,23 @@ impl Client<'_> {
             revocation.set_user(|| login.credentials());
         }
         if let Some((name, _)) = self.selected.get() {
-            return router.authorizer.driver_rights(login, name).await;
+            return self.rights_in(login, name).await;
         }
         let name = router.select(&self.selector, login).await?;
-        let rights = router.authorizer.driver_rights(login, &name).await?;
+        let rights = self.rights_in(login, &name).await?;
         let hrana = router.hrana.for_database(router.open(&name).await?.sql);
         self.selected.get_or_init(async || (name, hrana)).await;
+        Ok(rights)
+    }
+
+    async fn rights_in(&self, login: Login<'_>, database: &str) -> Result<Rights, ApiError> {
+        let (rights, user) = self
+            .router
+            .authorizer
+            .driver_rights(login, database)
+            .await?;
+        let mut caller = self.caller.lock();
+        *caller = caller.clone().with_user(user.as_deref());
         Ok(rights)
     }
 }
@@ -176,6 +190,10 @@ impl Authenticator for Client<'_> {
             _ if matches!(error, ApiError::Unauthorized) => auth_error(),
             (code, message) => HranaError::Request { code, message },
         })
+    }
+
+    fn caller(&self) -> Caller {
+        self.caller.lock().clone()
     }
 
     fn selected(&self) -> Option<&Hrana> {

@@ -101,7 +101,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let login = Login::from_call(call);
-    let rights = router
+    let (rights, user) = router
         .authorizer
         .driver_rights(login, &call.database)
         .await?;
@@ -110,7 +110,8 @@ where
     if call.method != Method::POST && !(is_version_probe && call.method == Method::GET) {
         return Err(ApiError::MethodNotAllowed);
     }
-    let options = hrana_options::parse(router, call, permit.client)?;
+    let mut options = hrana_options::parse(router, call, permit.client)?;
+    options.connection.caller = call.caller.clone().with_user(user.as_deref());
     let mut reservation = router.bodies.begin(call.database.clone(), &permit.bodies);
     let expects_continue = call.headers.contains_key(EXPECT);
     let body = body::read(

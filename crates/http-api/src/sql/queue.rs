@@ -36,7 +36,6 @@ pub(crate) async fn accept(
         transaction: router.api.options.queue.transaction || call.params.has("transaction"),
         ..Request::default()
     };
-    let request = super::statements::limit_write_time(call, request);
     let key = idempotency::from_headers(call)?;
     let database = router.database(call).await?;
     database.check_limits(&request)?;
@@ -49,10 +48,11 @@ pub(crate) async fn accept(
         number: 0,
         counted: None,
         listing: (!request.statements.is_empty())
-            .then(|| database.list_queued(&request))
+            .then(|| database.list_queued(&request, &call.caller))
             .flatten(),
         request,
         key,
+        run_max: call.params.duration("db_timeout"),
         bytes: body.len(),
         _reservation: reservation,
         done: waits.then_some(done),

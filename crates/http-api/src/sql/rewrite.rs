@@ -41,6 +41,7 @@ pub(crate) async fn handle(
         level: ReadLevel::None,
         bound: ReadBound::default(),
         run_max: None,
+        caller: call.caller.clone(),
     };
     let result = router.database(call).await?.query(request, options).await?;
     let results = statements.iter().zip(&result.reply.outcomes).map(describe);

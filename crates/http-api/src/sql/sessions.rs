@@ -22,8 +22,8 @@ use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json as object};
 use sqlrep_core::ReadLevel;
 use sqlrep_service::{
-    Database, QueryOptions, SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, SessionError, SessionId,
-    SessionOptions,
+    CommitKind, CommitOptions, Database, OpenOptions, QueryOptions, RunOptions, SESSION_IDLE,
+    SESSION_MAX, SESSION_TOTAL, SessionError, SessionId, SessionKind, SessionOptions,
 };
 use sqlrep_sql::{Begin, Outcome, Reply, Request, Shape, uses_fail};
 use std::time::Duration;
@@ -79,7 +79,11 @@ pub(crate) async fn handle(
         SessionAction::Run(session) => run(router, call, body, session).await,
         SessionAction::Commit(session) => {
             let is_durable = durable::is_requested(router, call)?;
-            let committed = sessions.commit(session).await?;
+            let options = CommitOptions {
+                kind: CommitKind::Plain,
+                caller: call.caller.clone(),
+            };
+            let committed = sessions.commit(session, options).await?;
             let index = u64::from(committed.at);
             let mut body = object!({ "raft_index": index });
             if is_durable
@@ -113,10 +117,15 @@ fn set_outcome_header(response: &mut Response, outcome: &'static str) {
 async fn open(router: &Router, call: &Call<'_>, body: &[u8]) -> Result<Response, ApiError> {
     let (options, is_private) = options(router, call, body)?;
     let database = router.database(call).await?;
-    let session = match is_private {
-        true => database.open_private(options).await?,
-        false => database.open(options).await?,
+    let options = OpenOptions {
+        session: options,
+        kind: match is_private {
+            true => SessionKind::Optimistic,
+            false => SessionKind::Locking,
+        },
+        caller: call.caller.clone(),
     };
+    let session = database.open(options).await?;
     let body = format!("{{\"session\":\"{}\"}}", session.token());
     let mut response = json(body.into_bytes(), call.pretty());
     *response.status_mut() = StatusCode::CREATED;
@@ -145,7 +154,11 @@ async fn run(
     let is_atomic =
         texts().all(|sql| sqlrep_hrana::statements(sql).nth(1).is_none() && !uses_fail(sql));
     let database = router.database(call).await?;
-    let reply = database.run(session, request).await?;
+    let options = RunOptions {
+        number: None,
+        caller: call.caller.clone(),
+    };
+    let reply = database.run(session, request, options).await?;
     let format = render::Format {
         may_have_written: true,
         ..statements::format(call, true)

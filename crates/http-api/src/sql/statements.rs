@@ -108,14 +108,6 @@ fn build_request(call: &Call<'_>, statements: Vec<Statement>, shape: Shape) -> R
     }
 }
 
-/// Applies the parameter `db_timeout` to a write.
-pub(crate) fn limit_write_time(call: &Call<'_>, request: Request) -> Request {
-    match call.params.duration("db_timeout") {
-        Some(timeout) => request.with_timeout(timeout),
-        None => request,
-    }
-}
-
 async fn write(
     router: &Router,
     call: &Call<'_>,
@@ -125,24 +117,20 @@ async fn write(
     let is_durable = durable::is_requested(router, call)?;
     router.redirect(call).await?;
     let empty_statements = EmptyStatements::of(&request);
-    let request = limit_write_time(call, request);
     let options = WriteOptions {
         wait_max: call
             .params
             .duration("timeout")
             .or(router.api.options.apply_timeout),
         key: idempotency::from_headers(call)?,
+        run_max: call.params.duration("db_timeout"),
+        caller: call.caller.clone(),
     };
-    let executed = match router
-        .database(call)
-        .await?
-        .execute_with_effect(request, options)
-        .await
-    {
-        Ok(executed) => executed,
+    let mut result = match router.database(call).await?.execute(request, options).await {
+        Ok(result) => result,
         Err(error) => return Err(write_error(router, call, error).await),
     };
-    let (mut result, outcome) = (executed.answer, write_outcome_header(executed.failed));
+    let outcome = write_outcome_header(result.failed);
     empty_statements.insert_results(&mut result.reply);
     let backup_error = if is_durable {
         durable::wait_for_backup(router, call, result.entry.map(|entry| entry.index)).await
@@ -237,6 +225,7 @@ pub(crate) fn query_options(router: &Router, call: &Call<'_>) -> QueryOptions {
             wait_max: own.or_else(|| params.duration("timeout")),
         },
         run_max: params.duration("db_timeout"),
+        caller: call.caller.clone(),
     }
 }
 

@@ -62,7 +62,7 @@ async fn a_write_carries_db_timeout() {
         let response = api.post(path, r#"["INSERT 1"]"#).await;
         assert_eq!(response.status, 200, "{}", response.body);
         let expected = timeout.map(Duration::from_millis);
-        assert_eq!(write(&api).0.timeout(), expected, "{path}");
+        assert_eq!(write(&api).1.run_max, expected, "{path}");
     }
 }
 

@@ -7,8 +7,8 @@ use super::running::{Progress, Running, Tracker};
 use super::texts::Texts;
 use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, WriteError};
 use sqlrep_env::Lock;
-use sqlrep_service::Executed;
-use sqlrep_service::monitor::ActivityKind;
+use sqlrep_service::Response;
+use sqlrep_service::monitor::{ActivityKind, Caller};
 use sqlrep_sql::Request;
 use std::sync::{Arc, MutexGuard};
 
@@ -19,8 +19,8 @@ pub(crate) struct QueuedWrite {
 }
 
 impl QueuedWrite {
-    pub(crate) fn new(tracker: &Arc<Tracker>, request: &Request) -> Arc<Self> {
-        let mut write = tracker.describe(ActivityKind::Write, None, Texts::of(request));
+    pub(crate) fn new(tracker: &Arc<Tracker>, request: &Request, caller: Caller) -> Arc<Self> {
+        let mut write = tracker.describe(ActivityKind::Write, None, Texts::of(request), caller);
         write.queued = Some(Lock::new(Progress::Waiting));
         Arc::new(Self {
             running: tracker.insert(write),
@@ -48,7 +48,7 @@ impl QueuedWrite {
     }
 
     /// Records the result of an attempt, or `None` if the attempt didn't get as far as this write.
-    pub(crate) fn end_attempt(&self, result: Option<&mut Result<Executed, WriteError>>) {
+    pub(crate) fn end_attempt(&self, result: Option<&mut Result<Response, WriteError>>) {
         let mut progress = self.progress();
         if *progress == Progress::Submitted {
             *progress = Progress::Waiting;
@@ -66,9 +66,9 @@ impl QueuedWrite {
             Some(Err(error)) if error.is_rejection() => {}
             Some(Err(_)) => *progress = Progress::InDoubt,
             // The request matters only before rules version 5, whose retries are then not listed.
-            Some(Ok(done)) if done.answer.reply.is_not_started(&Request::default()) => {}
+            Some(Ok(done)) if done.reply.is_not_started(&Request::default()) => {}
             Some(Ok(done)) => {
-                tracked().written(Ok(&done.answer));
+                tracked().written(Ok(done));
             }
         }
     }

@@ -21,7 +21,7 @@ const SESSIONS_MAX: usize = 1024;
 pub(crate) struct Running {
     pub(crate) id: ActivityId,
     pub(crate) kind: ActivityKind,
-    pub(crate) caller: Option<Arc<Caller>>,
+    pub(crate) caller: Caller,
     pub(crate) database: Option<Arc<str>>,
     pub(crate) session: Option<SessionId>,
     pub(crate) texts: Texts,
@@ -105,37 +105,55 @@ impl Tracker {
     }
 
     /// Lists a request outside a transaction.
-    pub(crate) fn track(&self, kind: ActivityKind, request: &Request) -> Tracked<'_> {
-        self.resume(self.insert(self.describe(kind, None, Texts::of(request))))
+    pub(crate) fn track(
+        &self,
+        kind: ActivityKind,
+        request: &Request,
+        caller: Caller,
+    ) -> Tracked<'_> {
+        self.resume(self.insert(self.describe(kind, None, Texts::of(request), caller)))
     }
 
     /// Lists a write while `run` executes it. Also returns whether the write was canceled.
     pub(crate) async fn track_write<F: Future<Output = Result<Response, WriteError>>>(
         &self,
         request: Request,
+        caller: Caller,
         run: impl FnOnce(Request, Cancellation) -> F,
     ) -> (Result<Response, WriteError>, bool) {
-        let tracked = self.track(ActivityKind::Write, &request);
+        let tracked = self.track(ActivityKind::Write, &request, caller);
         let result = run(request, tracked.running.cancellation.clone()).await;
         let is_canceled = tracked.written(result.as_ref());
         (result, is_canceled)
     }
 
     /// Lists a call in a session.
-    pub(crate) fn track_call(&self, session: SessionId, request: &Request) -> Tracked<'_> {
+    pub(crate) fn track_call(
+        &self,
+        session: SessionId,
+        request: &Request,
+        caller: Caller,
+    ) -> Tracked<'_> {
         self.resume(self.insert(self.describe(
             ActivityKind::Transaction,
             Some(session),
             Texts::of(request),
+            caller,
         )))
     }
 
     /// Lists a BEGIN, which has no session yet, or the COMMIT of `session`.
-    pub(crate) fn track_control(&self, session: Option<SessionId>, sql: &str) -> Tracked<'_> {
+    pub(crate) fn track_control(
+        &self,
+        session: Option<SessionId>,
+        sql: &str,
+        caller: Caller,
+    ) -> Tracked<'_> {
         self.resume(self.insert(self.describe(
             ActivityKind::Transaction,
             session,
             Texts::fixed(sql),
+            caller,
         )))
     }
 
@@ -144,12 +162,13 @@ impl Tracker {
         kind: ActivityKind,
         session: Option<SessionId>,
         texts: Texts,
+        caller: Caller,
     ) -> Running {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         Running {
             id: ActivityId::new(number),
             kind,
-            caller: Caller::current(),
+            caller,
             database: self.database.clone(),
             session,
             texts,
@@ -313,7 +332,7 @@ impl Tracked<'_> {
         };
         if tracker.slow_log.is_slow(took) {
             let sql = slowest.map_or_else(|| running.texts.summary(), str::to_owned);
-            let caller = running.caller.as_deref();
+            let caller = &running.caller;
             let database = running.database.as_deref();
             tracker
                 .slow_log
@@ -338,7 +357,9 @@ mod tests {
         let tracker = Tracker::new(NodeId::MAX, Arc::new(SimulatedClock::counting()), None);
         let session = |number: usize| SessionId::new(NodeId::MAX, number as u128);
         for number in 0..=SESSIONS_MAX {
-            tracker.track_control(None, "BEGIN").opened(session(number));
+            tracker
+                .track_control(None, "BEGIN", Caller::default())
+                .opened(session(number));
         }
         let sessions = &tracker.state().sessions;
         assert!(sessions.keys().copied().eq((1..=SESSIONS_MAX).map(session)));

@@ -59,7 +59,7 @@ impl SlowLog {
         &self,
         now: Moment,
         took: Duration,
-        caller: Option<&Caller>,
+        caller: &Caller,
         (database, sql): (Option<&str>, &str),
         outcome: &str,
     ) {
@@ -70,8 +70,8 @@ impl SlowLog {
         tracing::warn!(
             took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             outcome,
-            user = caller.and_then(|caller| caller.user.as_deref()),
-            client = caller.map(|caller| caller.client.as_str()),
+            user = caller.user(),
+            client = caller.client(),
             omitted = (omitted > 0).then_some(omitted),
             database,
             sql,

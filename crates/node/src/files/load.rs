@@ -33,6 +33,7 @@ use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
+use sqlrep_service::monitor::Caller;
 use sqlrep_service::{ByteStream, FileError, LoadOptions, Loaded, Response, WriteOptions};
 use sqlrep_sql::{Counters, Outcome};
 use sqlrep_store::{PageCount, ScratchFile};
@@ -181,7 +182,7 @@ impl Loads {
         }
         if !is_file
             && !options.only_if_empty
-            && let Some(loaded) = self.as_request(&worker).await?
+            && let Some(loaded) = self.as_request(&worker, options.caller.clone()).await?
         {
             return Ok(loaded);
         }
@@ -268,7 +269,11 @@ impl Loads {
     }
 
     /// Loads text as one request. Returns `None` if the text has to be run on a copy instead.
-    async fn as_request(&self, worker: &Worker) -> Result<Option<(Loaded, Counters)>, FileError> {
+    async fn as_request(
+        &self,
+        worker: &Worker,
+        caller: Caller,
+    ) -> Result<Option<(Loaded, Counters)>, FileError> {
         let settings = self.storage.settings.get();
         let bytes_max = settings.request_bytes_max.min(REQUEST_BYTES_MAX);
         let converted = worker.call(move |upload| {
@@ -282,7 +287,8 @@ impl Loads {
             Ok(_) => {
                 let options = WriteOptions::default();
                 let run = |request, cancellation| self.writes.write(request, options, cancellation);
-                let (result, is_canceled) = Box::pin(self.tracker.track_write(request, run)).await;
+                let (result, is_canceled) =
+                    Box::pin(self.tracker.track_write(request, caller, run)).await;
                 // Any other failure makes the script run again on a copy.
                 if is_canceled {
                     return Err(failed("the load was canceled, and has changed nothing"));

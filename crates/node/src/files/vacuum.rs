@@ -27,6 +27,7 @@ use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_core::{Cancellation, ReserveOptions, WriteError};
 use sqlrep_lexer::{StatementKind, classify, unquote};
+use sqlrep_service::monitor::Caller;
 use sqlrep_service::{FileError, QueryOptions, Response, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Written};
 use sqlrep_vfs::rusqlite::ffi;
@@ -131,14 +132,16 @@ impl Vacuum {
             Some(Outcome::Rows(rows)) if rows.values.is_empty() => {
                 let options = WriteOptions {
                     wait_max: Some(STATEMENT_WAIT_MAX),
-                    key: None,
+                    ..WriteOptions::default()
                 };
                 match self.gate.admit_write(options).await {
                     Ok(options) => {
                         let request = Request::execute("VACUUM");
                         let run =
                             |request, cancellation| self.write(request, options, cancellation);
-                        Box::pin(self.tracker.track_write(request, run)).await.0
+                        Box::pin(self.tracker.track_write(request, Caller::default(), run))
+                            .await
+                            .0
                     }
                     Err(closed) => Err(closed.into()),
                 }

@@ -134,6 +134,7 @@ impl Queries {
             entry,
             served_by,
             replayed: false,
+            failed: false,
         })
     }
 

@@ -8,10 +8,19 @@ use crate::peer::Peers;
 use crate::settings::SharedSettings;
 use sqlrep_core::{Cancellation, IdempotencyKey, WriteError, Written};
 use sqlrep_env::{Clock, Latency};
-use sqlrep_service::{Executed, Response, WriteOptions};
+use sqlrep_service::{BatchedWrite, Response, WriteOptions};
 use sqlrep_sql::{Reply, Request};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Encodes a write's time limit in its request, which is the form that log entries and the other
+/// nodes know.
+fn with_time_limit(request: Request, run_max: Option<Duration>) -> Request {
+    match run_max {
+        Some(limit) => request.with_timeout(limit),
+        None => request,
+    }
+}
 
 /// The write path of the database, for requests that the gate has admitted.
 pub(crate) struct Writes {
@@ -64,13 +73,15 @@ impl Writes {
         Err(WriteError::Unsupported { what })
     }
 
-    /// Submits a request to the leader's writer. The reply may still be marked as partly applied.
+    /// Submits a request to the leader's writer.
     pub(crate) async fn write(
         &self,
         request: Request,
         options: WriteOptions,
         cancellation: Cancellation,
     ) -> Result<Response, WriteError> {
+        let is_transaction = request.is_transaction();
+        let request = with_time_limit(request, options.run_max);
         self.check_size(&request)?;
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
         let since = self.clock.now();
@@ -82,7 +93,7 @@ impl Writes {
             }
         };
         self.latency.observe(self.clock.now().since(since));
-        Ok(self.to_response(written))
+        Ok(self.to_response(written, is_transaction))
     }
 
     /// Retries a keyed write until it has started. The cluster records "not started" under the key
@@ -132,19 +143,20 @@ impl Writes {
     /// Submits writes in order. The caller has checked their sizes.
     pub(crate) async fn write_batch(
         &self,
-        writes: Vec<(Request, IdempotencyKey)>,
-    ) -> Vec<Result<Executed, WriteError>> {
-        let transactions: Vec<bool> = writes
-            .iter()
-            .map(|(request, _)| request.is_transaction())
-            .collect();
+        writes: Vec<BatchedWrite>,
+    ) -> Vec<Result<Response, WriteError>> {
+        let transactions = Vec::from_iter(writes.iter().map(|it| it.request.is_transaction()));
+        let keyed =
+            |write: BatchedWrite| (with_time_limit(write.request, write.run_max), write.key);
+        let writes = writes.into_iter().map(keyed).collect();
+
         let since = self.clock.now();
         let results = self.submit_batch(writes).await;
         let latency = self.clock.now().since(since);
         let executed = |(result, transaction): (Result<_, WriteError>, bool)| {
-            let response = self.to_response(result?);
+            let response = self.to_response(result?, transaction);
             self.latency.observe(latency);
-            Ok(Executed::new(response, transaction))
+            Ok(response)
         };
         results
             .into_iter()
@@ -179,8 +191,9 @@ impl Writes {
         results
     }
 
-    fn to_response(&self, written: Written<Reply>) -> Response {
+    fn to_response(&self, mut written: Written<Reply>, is_transaction: bool) -> Response {
         Response {
+            failed: written.reply.take_failure(is_transaction),
             reply: written.reply,
             entry: Some(written.at),
             served_by: self.peers.address(written.by),

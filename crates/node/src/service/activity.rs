@@ -61,9 +61,9 @@ impl LocalActivity<'_> {
             if call.kind == ActivityKind::Write {
                 part.link = ActivityId::new(call.cancellation.name());
             }
-            let (activity, caller) = (&mut part.activity, call.caller.as_deref());
-            activity.user = caller.and_then(|caller| caller.user.clone());
-            activity.client = caller.map_or("this process", |it| &it.client).to_owned();
+            let (activity, caller) = (&mut part.activity, &call.caller);
+            activity.user = caller.user().map(str::to_owned);
+            activity.client = caller.client().unwrap_or("this process").to_owned();
             (activity.is_idle, activity.sql) = (call.ended.get().is_some(), call.texts.summary());
             activity.database = call.database.as_deref().map(str::to_owned);
             part.is_client_side = true;

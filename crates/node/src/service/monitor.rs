@@ -198,10 +198,7 @@ impl Monitor for NodeService {
 
     async fn cancel_by_key(&self, key: &str) -> CancelOutcome {
         let (local, mut running) = (self.local_activity(), self.database.tracker.running());
-        running.retain(|call| {
-            let caller = call.caller.as_deref();
-            caller.is_some_and(|caller| caller.has_cancel_key(key))
-        });
+        running.retain(|call| call.caller.has_cancel_key(key));
         let outcomes = join_all(running.iter().map(|call| local.cancel_call(call))).await;
         let worst = [CancelOutcome::TooLate, CancelOutcome::Finished];
         let worst = worst.into_iter().find(|outcome| outcomes.contains(outcome));

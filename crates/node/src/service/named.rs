@@ -14,12 +14,13 @@ use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, DatabaseId, IdempotencyKey, ReadError, WriteError};
 use sqlrep_env::Lock;
 use sqlrep_service::catalog::{DatabaseAdmin, DatabaseError, NamedDatabase};
-use sqlrep_service::monitor::Listing;
+use sqlrep_service::monitor::{Caller, Listing};
 use sqlrep_service::{
-    Backup, BackupOptions, ByteStream, CallNumber, ChangeFeed, CommitName, Committed,
-    ConnectionDefaults, Database, End, Executed, FileError, FoundCommit, LoadOptions, Loaded,
-    QueryOptions, Response, RewindOptions, Rewound, Session, SessionError, SessionId,
-    SessionOptions, Sessions, WriteOptions, WriterWait,
+    Backup, BackupOptions, BatchedWrite, ByteStream, CallNumber, ChangeFeed, CommitKind,
+    CommitName, CommitOptions, Committed, ConnectionDefaults, Database, End, FileError,
+    FoundCommit, LoadOptions, Loaded, OpenOptions, QueryOptions, Response, RewindOptions, Rewound,
+    RunOptions, Session, SessionError, SessionId, SessionOptions, Sessions, WriteOptions,
+    WriterWait,
 };
 use sqlrep_sql::{Counters, Reply, Request};
 use std::sync::Arc;
@@ -252,40 +253,20 @@ impl Database for Named {
         (self.call(|it| async move { it.execute(request.clone(), options.clone()).await })).await
     }
 
-    async fn execute_with_effect(
-        &self,
-        request: Request,
-        options: WriteOptions,
-    ) -> Result<Executed, WriteError> {
-        let (request, options) = (&request, &options);
-        self.call(|it| async move {
-            it.execute_with_effect(request.clone(), options.clone())
-                .await
-        })
-        .await
-    }
-
-    async fn execute_batch(
-        &self,
-        writes: Vec<(Request, IdempotencyKey)>,
-    ) -> Vec<Result<Executed, WriteError>> {
-        self.execute_listed(writes, Vec::new()).await
-    }
-
-    fn list_queued(&self, request: &Request) -> Option<Listing> {
+    fn list_queued(&self, request: &Request, caller: &Caller) -> Option<Listing> {
         // The write is about to be acknowledged, for the database that has the name now.
         self.target.lock().is_fixed = true;
-        Some(QueuedWrite::new(&self.router().tracker, request))
+        Some(QueuedWrite::new(
+            &self.router().tracker,
+            request,
+            caller.clone(),
+        ))
     }
 
-    async fn execute_listed(
-        &self,
-        writes: Vec<(Request, IdempotencyKey)>,
-        listed: Vec<Option<Listing>>,
-    ) -> Vec<Result<Executed, WriteError>> {
-        let (writes, listed) = (&writes, &listed);
+    async fn execute_batch(&self, writes: Vec<BatchedWrite>) -> Vec<Result<Response, WriteError>> {
+        let writes = &writes;
         let attempt = self.call(|it| async move {
-            let results = it.execute_listed(writes.clone(), listed.clone()).await;
+            let results = it.execute_batch(writes.clone()).await;
             match results.first() {
                 Some(Err(WriteError::Unbound)) => Err(WriteError::Unbound),
                 _ => Ok(results),
@@ -313,70 +294,50 @@ impl Database for Named {
     }
 
     async fn begin(&self, options: SessionOptions) -> Result<Box<dyn Session>, SessionError> {
-        let session = self.open(options).await?;
+        let session = self.open(options.into()).await?;
         Ok(self.router().handle(session))
     }
 }
 
 #[async_impl]
 impl Sessions for Named {
-    async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
+    async fn open(&self, options: OpenOptions) -> Result<SessionId, SessionError> {
         let options = &options;
         (self.call(|it| async move { it.open(options.clone()).await })).await
-    }
-
-    async fn open_writer(
-        &self,
-        options: SessionOptions,
-        wait: WriterWait,
-    ) -> Result<SessionId, SessionError> {
-        let (options, wait) = (&options, &wait);
-        (self.call(|it| async move { it.open_writer(options.clone(), wait.clone()).await })).await
     }
 
     fn connection_defaults(&self) -> ConnectionDefaults {
         self.named_services.default.connection_defaults()
     }
 
-    async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        let options = &options;
-        (self.call(|it| async move { it.open_private(options.clone()).await })).await
-    }
-
-    async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {
-        let request = &request;
-        (self.in_session(|it| async move { it.run(session, request.clone(), None).await })).await
-    }
-
-    async fn run_once(
+    async fn run(
         &self,
         session: SessionId,
-        number: CallNumber,
         request: Request,
+        options: RunOptions,
     ) -> Result<Reply, SessionError> {
-        let (request, number) = (&request, Some(number));
-        (self.in_session(|it| async move { it.run(session, request.clone(), number).await })).await
+        let (request, options) = (&request, &options);
+        self.in_session(|it| async move { it.run(session, request.clone(), options.clone()).await })
+            .await
     }
 
-    async fn commit(&self, session: SessionId) -> Result<Committed, SessionError> {
-        (self.in_session(|it| async move { it.commit(session, SessionCall::Commit).await })).await
-    }
-
-    async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
-        self.for_commit().await?.commit_once(session).await
+    async fn commit(
+        &self,
+        session: SessionId,
+        options: CommitOptions,
+    ) -> Result<Committed, SessionError> {
+        // The outcome of a repeatable COMMIT is in the database's keys, so it must be open.
+        if options.kind != CommitKind::Plain {
+            return self.for_commit().await?.commit(session, options).await;
+        }
+        let options = &options;
+        self.in_session(|it| async move { it.commit(session, options.clone()).await })
+            .await
     }
 
     async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
         self.call(|it| async move { it.find_commit(name).await })
             .await
-    }
-
-    async fn commit_named(
-        &self,
-        session: SessionId,
-        name: CommitName,
-    ) -> Result<Committed, SessionError> {
-        self.for_commit().await?.commit_named(session, name).await
     }
 
     async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {

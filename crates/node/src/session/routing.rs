@@ -10,8 +10,10 @@ use crate::peer::{self, PeerRequest, PeerResponse, Peers, SessionCall, SessionRe
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{DatabaseId, NodeId, PeerError, WriteError};
 use sqlrep_env::Env;
+use sqlrep_service::monitor::Caller;
 use sqlrep_service::{
-    CallNumber, CommitName, Committed, FoundCommit, SESSION_MAX, Session, SessionError, SessionId,
+    CallNumber, CommitKind, CommitName, CommitOptions, Committed, FoundCommit, RunOptions,
+    SESSION_MAX, Session, SessionError, SessionId,
 };
 use sqlrep_sql::{Reply, Request};
 use std::sync::Arc;
@@ -155,12 +157,13 @@ impl SessionRouter {
         &self,
         session: SessionId,
         request: Request,
-        number: Option<CallNumber>,
+        options: RunOptions,
     ) -> Result<Reply, SessionError> {
         // An empty call only checks that the session is open, and must not hide its last statement.
         let has_statements = !request.statements.is_empty();
-        let tracked = has_statements.then(|| self.tracker.track_call(session, &request));
-        let call = match number {
+        let tracked =
+            has_statements.then(|| self.tracker.track_call(session, &request, options.caller));
+        let call = match options.number {
             Some(number) => SessionCall::RunOnce(number, request),
             None => SessionCall::Run(request),
         };
@@ -178,12 +181,13 @@ impl SessionRouter {
         result
     }
 
-    pub(crate) async fn commit(
+    async fn send_commit(
         &self,
         session: SessionId,
         call: SessionCall,
+        caller: Caller,
     ) -> Result<Committed, SessionError> {
-        let tracked = self.tracker.track_control(Some(session), "COMMIT");
+        let tracked = self.tracker.track_control(Some(session), "COMMIT", caller);
         let response = self.session_call(session, call).await;
         match &response {
             Ok(_) => tracked.passed(),
@@ -197,16 +201,20 @@ impl SessionRouter {
         }
     }
 
-    pub(crate) async fn commit_once(
+    pub(crate) async fn commit(
         &self,
         session: SessionId,
-        name: Option<CommitName>,
+        options: CommitOptions,
     ) -> Result<Committed, SessionError> {
-        let (call, key) = match name {
-            Some(name) => (SessionCall::CommitNamed(name), named_key(name)),
-            None => (SessionCall::CommitOnce, session_key(session)),
+        let caller = options.caller;
+        let (call, key) = match options.kind {
+            CommitKind::Plain => {
+                return self.send_commit(session, SessionCall::Commit, caller).await;
+            }
+            CommitKind::Once => (SessionCall::CommitOnce, session_key(session)),
+            CommitKind::Named(name) => (SessionCall::CommitNamed(name), named_key(name)),
         };
-        match self.commit(session, call).await {
+        match self.send_commit(session, call, caller).await {
             Err(error) if is_uncertain(&error) => {
                 resolve(&self.peers.member, session, key, error).await
             }
@@ -291,11 +299,15 @@ impl Drop for Handle {
 #[async_impl]
 impl Session for Handle {
     async fn run(&mut self, request: Request) -> Result<Reply, SessionError> {
-        self.router.run(self.id, request, None).await
+        self.router
+            .run(self.id, request, RunOptions::default())
+            .await
     }
 
     async fn commit(&mut self) -> Result<Committed, SessionError> {
-        self.router.commit(self.id, SessionCall::Commit).await
+        self.router
+            .send_commit(self.id, SessionCall::Commit, Caller::default())
+            .await
     }
 
     async fn rollback(&mut self) -> Result<(), SessionError> {

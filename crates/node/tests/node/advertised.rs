@@ -1,5 +1,6 @@
 //! Lookups of the addresses that members advertise for additional client protocols.
 
+use crate::builder::TestNode;
 use crate::{SEGMENT_BYTES, small_segments};
 use sqlrep_node::{Mode, Node, NodeOptions};
 use std::time::Duration;
@@ -15,7 +16,7 @@ async fn members_look_up_the_address_of_any_protocol() {
         .advertised
         .insert("dqlite".to_owned(), "a:2".to_owned());
     let first = Node::start(options).await.unwrap();
-    let second = Node::builder(data.path().join("2"))
+    let second = TestNode::new(data.path().join("2"))
         .mode(Mode::Statement)
         .with(small_segments);
     let second = second.join([first.raft_address()]).start().await.unwrap();

@@ -1,10 +1,11 @@
 //! The change feed of real nodes, across loads, VACUUM, recovery and a reused data directory. The
 //! helpers are shared with the simulated tests.
 
+use crate::builder::TestNode;
 use crate::files::Upload;
 use crate::maintenance::{SMALL_TRANSACTIONS, add_free_pages, builder, execute, start};
 use sqlrep_changes::{Cursor, Event, GapReason, Record, Value};
-use sqlrep_node::{Mode, Node, NodeBuilder, recovery};
+use sqlrep_node::{Mode, Node, recovery};
 use sqlrep_service::{ChangeFeed, FeedStart, LoadOptions};
 use sqlrep_vfs::rusqlite::Connection;
 use std::path::Path;
@@ -74,7 +75,7 @@ pub(crate) fn seen(records: &[Record]) -> Vec<Seen> {
     records.iter().map(summarize).collect()
 }
 
-fn with_feed(directory: &Path, mode: Mode) -> NodeBuilder {
+fn with_feed(directory: &Path, mode: Mode) -> TestNode {
     let setting = [("change_feed".to_owned(), "true".to_owned())];
     let builder = builder(directory, mode, SMALL_TRANSACTIONS);
     builder.with(|options| options.cluster_settings.extend(setting))
@@ -164,7 +165,7 @@ async fn a_survivor_without_a_cursor_starts_the_webhook_with_a_gap() {
         let directory = directory.path();
         let builder = match had_feed {
             true => with_feed(directory, Mode::Page),
-            false => Node::builder(directory).with(crate::small_segments),
+            false => TestNode::new(directory).with(crate::small_segments),
         };
         let node = start(builder).await;
         execute(&node, TABLE).await;

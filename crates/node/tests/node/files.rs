@@ -5,6 +5,7 @@ mod schemas;
 mod stale_indexes;
 
 use crate::SEGMENT_BYTES;
+use crate::builder::TestNode;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_node::{Mode, Node, PageServiceOptions};
@@ -42,7 +43,7 @@ struct Fixture {
 impl Fixture {
     async fn start(mode: Mode, settings: &[(&str, &str)]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut builder = Node::builder(directory.path().join("node")).mode(mode);
+        let mut builder = TestNode::new(directory.path().join("node")).mode(mode);
         if mode == Mode::Page {
             builder = builder.function("answer", Some(0), |_| Ok(Value::Integer(42)));
         }

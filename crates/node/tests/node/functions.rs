@@ -1,10 +1,11 @@
 //! Application-defined SQL functions in page mode. Replicas stay byte-identical regardless of what
 //! the functions return.
 
+use crate::builder::TestNode;
 use crate::small_segments;
 use sqlrep_core::NodeId;
 use sqlrep_env::Env;
-use sqlrep_node::{Mode, Node, NodeBuilder, NodeError};
+use sqlrep_node::{Mode, Node, NodeError};
 use sqlrep_service::{QueryOptions, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Request, Value};
 use std::path::Path;
@@ -16,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// Registers functions whose results differ between nodes and between calls, and a function that
 /// panics.
-fn with_functions(builder: NodeBuilder) -> NodeBuilder {
+fn with_functions(builder: TestNode) -> TestNode {
     let (calls, entropy) = (Arc::new(AtomicI64::new(0)), Env::real().entropy);
     builder
         .function("calls", Some(0), move |_| {
@@ -31,8 +32,8 @@ fn with_functions(builder: NodeBuilder) -> NodeBuilder {
         .function("breaks", Some(0), |_| panic!("on purpose"))
 }
 
-fn builder(directory: &Path, id: u64) -> NodeBuilder {
-    let builder = Node::builder(directory.join(id.to_string()))
+fn builder(directory: &Path, id: u64) -> TestNode {
+    let builder = TestNode::new(directory.join(id.to_string()))
         .mode(Mode::Page)
         .with(small_segments);
     with_functions(builder.node_id(NodeId::new(id).unwrap()))
@@ -199,12 +200,12 @@ async fn failing_function_fails_only_its_statement() {
 #[tokio::test(flavor = "multi_thread")]
 async fn startup_rejects_functions_in_statement_mode_and_built_in_names() {
     let directory = tempfile::tempdir().unwrap();
-    let start = async |builder: NodeBuilder| match Box::pin(builder.start()).await {
+    let start = async |builder: TestNode| match Box::pin(builder.start()).await {
         Err(error @ NodeError::Refused { .. }) => error.to_string(),
         other => panic!("{:?}", other.map(|node| node.id())),
     };
     let statement = || {
-        Node::builder(directory.path())
+        TestNode::new(directory.path())
             .mode(Mode::Statement)
             .with(small_segments)
     };
@@ -217,14 +218,14 @@ async fn startup_rejects_functions_in_statement_mode_and_built_in_names() {
     Box::pin(node.stop()).await;
     // Without an explicit mode, the mode recorded in the data directory applies.
     let message = start(with_functions(
-        Node::builder(directory.path()).with(small_segments),
+        TestNode::new(directory.path()).with(small_segments),
     ))
     .await;
     assert!(
         message.contains("calls") && message.contains("statement mode"),
         "{message}"
     );
-    let page = Node::builder(directory.path().join("page"))
+    let page = TestNode::new(directory.path().join("page"))
         .mode(Mode::Page)
         .with(small_segments);
     let message = start(page.function("upper", Some(1), |_| Ok(Value::Null))).await;

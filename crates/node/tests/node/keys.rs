@@ -95,9 +95,11 @@ async fn request_that_was_not_started_runs_once_when_retried() {
     let insert = "INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)";
     let write = |(key, sql)| (Request::execute(sql), IdempotencyKey::new(key).unwrap());
     let writes = [("a", endless), ("b", endless), ("c", insert)].map(write);
-    let results = node.database().execute_batch(writes.to_vec()).await;
+    let batch =
+        (writes.clone()).map(|(request, key)| sqlrep_service::BatchedWrite::new(request, key));
+    let results = node.database().execute_batch(batch.into()).await;
     let last = results[2].as_ref().unwrap();
-    assert!(last.failed && last.answer.reply.is_not_started(&writes[2].0));
+    assert!(last.failed && last.reply.is_not_started(&writes[2].0));
     for replayed in [false, true] {
         let response = execute_once(&node, "c", insert).await.unwrap();
         assert!(!response.reply.all_failed(), "{response:?}");
@@ -138,9 +140,7 @@ async fn failed_flag_means_that_nothing_changed_even_on_a_retry() {
                 ..WriteOptions::default()
             };
             let database = node.database();
-            let executed = database
-                .execute_with_effect(Request::execute(sql), options)
-                .await;
+            let executed = database.execute(Request::execute(sql), options).await;
             assert_eq!(executed.unwrap().failed, failed, "{sql}");
         }
         let reply = execute_once(&node, &key, sql).await.unwrap().reply;

@@ -3,6 +3,7 @@
 
 mod advertised;
 mod backup;
+mod builder;
 mod changes;
 mod databases;
 mod disk_failures;

@@ -1,8 +1,9 @@
 //! VACUUM beyond the limits of a transaction, and checkpoints on request, in real clusters.
 
+use crate::builder::TestNode;
 use crate::small_segments;
 use sqlrep_core::IdempotencyKey;
-use sqlrep_node::{Mode, Node, NodeBuilder};
+use sqlrep_node::{Mode, Node};
 use sqlrep_service::{QueryOptions, Role, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Reply, Request, Value};
 use std::cell::Cell;
@@ -11,13 +12,13 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-pub(crate) fn builder(directory: &Path, mode: Mode, (name, value): (&str, &str)) -> NodeBuilder {
-    let builder = Node::builder(directory).mode(mode).with(small_segments);
+pub(crate) fn builder(directory: &Path, mode: Mode, (name, value): (&str, &str)) -> TestNode {
+    let builder = TestNode::new(directory).mode(mode).with(small_segments);
     let setting = [(name.to_owned(), value.to_owned())];
     builder.with(|options| options.cluster_settings.extend(setting))
 }
 
-pub(crate) async fn start(builder: NodeBuilder) -> Node {
+pub(crate) async fn start(builder: TestNode) -> Node {
     let node = Box::pin(builder.start()).await.unwrap();
     node.ready(LIMIT).await.unwrap();
     node
@@ -110,14 +111,12 @@ async fn vacuum_exceeds_the_transaction_limit_through_any_node_and_loses_no_writ
 
         add_free_pages(&nodes[0]).await;
         let keyed = |sql| {
-            (
-                Request::execute(sql),
-                IdempotencyKey::new("queued").unwrap(),
-            )
+            let key = IdempotencyKey::new("queued").unwrap();
+            sqlrep_service::BatchedWrite::new(Request::execute(sql), key)
         };
         let database = nodes[1].database();
         let results = database.execute_batch(vec![keyed("VACUUM")]).await;
-        assert_written(&results[0].as_ref().unwrap().answer.reply);
+        assert_written(&results[0].as_ref().unwrap().reply);
         assert_vacuumed(&nodes).await;
 
         stop(nodes).await;

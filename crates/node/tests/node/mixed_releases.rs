@@ -1,6 +1,7 @@
 //! Settings and keys in a cluster with a node of an earlier release. A node that is limited to
 //! earlier rules announces the same in its handshake as such a release.
 
+use crate::builder::TestNode;
 use crate::small_segments;
 use sqlrep_core::{IdempotencyKey, WriteError};
 use sqlrep_node::{Mode, Node};
@@ -11,7 +12,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(30);
 
 async fn start(directory: &Path, rules: Rules, join: Option<&Node>) -> Node {
-    let node = Node::builder(directory)
+    let node = TestNode::new(directory)
         .mode(Mode::Page)
         .join(join.map(Node::raft_address))
         .with(small_segments)

@@ -1,5 +1,6 @@
 //! Dropping a node is equivalent to a crash, after which the next node replays the log.
 
+use crate::builder::TestNode;
 use crate::small_segments;
 use sqlrep_core::{LogIndex, LogStore, StorageError};
 use sqlrep_disk::{Disk, RealDisk};
@@ -15,7 +16,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(60);
 
 async fn start(directory: &Path) -> Node {
-    let node = Node::builder(directory)
+    let node = TestNode::new(directory)
         .mode(Mode::Statement)
         .with(small_segments)
         .with(|options| options.sync_floor = Some(Duration::from_micros(100)));
@@ -68,7 +69,7 @@ async fn directory_and_address_of_a_dropped_node_can_be_used_immediately() {
     let node = Box::pin(start(directory.path())).await;
     let (address, _handle) = (node.raft_address().to_owned(), node.admin());
     drop(node);
-    let next = Node::builder(directory.path()).with(small_segments);
+    let next = TestNode::new(directory.path()).with(small_segments);
     let next = Box::pin(next.raft_address(address).start()).await.unwrap();
     Box::pin(next.ready(LIMIT)).await.unwrap();
     Box::pin(next.stop()).await;
@@ -79,7 +80,7 @@ async fn directory_and_address_of_a_dropped_node_can_be_used_immediately() {
 async fn dropped_node_frees_its_components() {
     let (directory, captured) = (tempfile::tempdir().unwrap(), Arc::new(1));
     let remains = Arc::downgrade(&captured);
-    let node = Node::builder(directory.path())
+    let node = TestNode::new(directory.path())
         .with(small_segments)
         .function("one", Some(0), move |_| Ok(Value::Integer(*captured)));
     let node = Box::pin(node.start()).await.unwrap();
@@ -89,7 +90,7 @@ async fn dropped_node_frees_its_components() {
     node.vacuum().await.unwrap();
     node.page_service(PageServiceOptions::default()).unwrap();
     let session = SessionOptions::new(Begin::Immediate);
-    node.database().open(session).await.unwrap();
+    node.database().open(session.into()).await.unwrap();
     assert!(remains.strong_count() > 0);
     drop(node);
     let freed = async {

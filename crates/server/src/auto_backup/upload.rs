@@ -262,11 +262,11 @@ mod tests {
     }
 
     async fn start(directory: &Path) -> Node {
-        let builder = Node::builder(directory)
-            .mode(Mode::Page)
-            .profile(Profile::Fast)
-            .with(|options| options.log_segment_bytes = 1 << 20);
-        let node = builder.start().await.unwrap();
+        let mut options = sqlrep_node::NodeOptions::new(directory);
+        options.mode = Some(Mode::Page);
+        options.profile = Profile::Fast;
+        options.log_segment_bytes = 1 << 20;
+        let node = Box::pin(Node::start(options)).await.unwrap();
         node.ready(Duration::from_secs(120)).await.unwrap();
         node
     }

@@ -16,9 +16,10 @@ pub use samples::{entry, failed, node, response_with, rows, session, status, tex
 pub use sqlite::SqliteBackend;
 
 use crate::{
-    Admin, AdminError, CallNumber, ChangeFeed, CommitName, Committed, ConnectionDefaults, Database,
-    FoundCommit, Health, NodeStatus, QueryOptions, Response, Role, Session, SessionError,
-    SessionId, SessionOptions, Sessions, Status, WriteOptions, WriterWait,
+    Admin, AdminError, CallNumber, ChangeFeed, CommitKind, CommitName, CommitOptions, Committed,
+    ConnectionDefaults, Database, FoundCommit, Health, NodeStatus, OpenOptions, QueryOptions,
+    Response, Role, RunOptions, Session, SessionError, SessionId, SessionKind, SessionOptions,
+    Sessions, Status, WriteOptions, WriterWait,
 };
 use async_trait::async_trait;
 use sqlrep_core::{ClusterId, ComparedMember, Comparison, LogIndex, NodeId, ReadError, WriteError};
@@ -36,11 +37,11 @@ pub enum Call {
     Write(Request, WriteOptions),
     /// [`Database::query`].
     Read(Request, QueryOptions),
-    /// [`Sessions::open`].
+    /// [`Sessions::open`], for a locking session.
     Open(SessionOptions),
-    /// [`Sessions::open_private`].
+    /// [`Sessions::open`], for an optimistic session.
     OpenPrivate(SessionOptions),
-    /// [`Sessions::open_writer`].
+    /// [`Sessions::open`], for a writer.
     OpenWriter(SessionOptions, WriterWait),
     /// [`Sessions::run`].
     Run(SessionId, Request),
@@ -241,14 +242,18 @@ impl Database for Mock {
     ) -> Result<Response, WriteError> {
         self.record(Call::Write(request.clone(), options));
         self.pass_gate().await;
-        let Some(mut sqlite) = self.backend() else {
-            let scripted = self.script.lock().unwrap().pop_front();
-            return scripted.unwrap_or_else(|| self.write.clone());
+        let mut response = match self.backend() {
+            Some(mut sqlite) => Response {
+                entry: Some(sqlite.next_entry()),
+                ..response_with(sqlite.execute(&request).outcomes)
+            },
+            None => {
+                let scripted = self.script.lock().unwrap().pop_front();
+                scripted.unwrap_or_else(|| self.write.clone())?
+            }
         };
-        Ok(Response {
-            entry: Some(sqlite.next_entry()),
-            ..response_with(sqlite.execute(&request).outcomes)
-        })
+        response.failed = response.reply.take_failure(request.is_transaction());
+        Ok(response)
     }
 
     fn check_limits(&self, request: &Request) -> Result<(), WriteError> {
@@ -280,63 +285,57 @@ impl Database for Mock {
 
 #[async_trait]
 impl Sessions for Mock {
-    async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.open_session(Call::Open(options))
-    }
-
-    async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.open_session(Call::OpenPrivate(options))
-    }
-
-    async fn open_writer(
-        &self,
-        options: SessionOptions,
-        wait: WriterWait,
-    ) -> Result<SessionId, SessionError> {
-        self.open_session(Call::OpenWriter(options, wait))
+    async fn open(&self, options: OpenOptions) -> Result<SessionId, SessionError> {
+        self.open_session(match options.kind {
+            SessionKind::Locking => Call::Open(options.session),
+            SessionKind::Writer(wait) => Call::OpenWriter(options.session, wait),
+            SessionKind::Optimistic => Call::OpenPrivate(options.session),
+        })
     }
 
     fn connection_defaults(&self) -> ConnectionDefaults {
         self.connection_defaults
     }
 
-    async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {
-        self.check_session()?;
-        self.record(Call::Run(session, request.clone()));
-        match self.backend() {
-            Some(mut sqlite) => Ok(sqlite.execute_in_session(&request)),
-            None => self.session.clone(),
-        }
-    }
-
-    async fn run_once(
+    async fn run(
         &self,
         session: SessionId,
-        number: CallNumber,
         request: Request,
+        options: RunOptions,
     ) -> Result<Reply, SessionError> {
         self.check_session()?;
-        let stored = self
-            .backend()
-            .and_then(|sqlite| sqlite.replies.get(&number).cloned());
-        if let Some(reply) = stored {
+        let stored = |number| self.backend()?.replies.get(&number).cloned();
+        if let Some(reply) = options.number.and_then(stored) {
             return Ok(reply);
         }
-        let reply = self.run(session, request).await?;
-        if let Some(mut sqlite) = self.backend() {
+
+        self.record(Call::Run(session, request.clone()));
+        let Some(mut sqlite) = self.backend() else {
+            return self.session.clone();
+        };
+        let reply = sqlite.execute_in_session(&request);
+        if let Some(number) = options.number {
             sqlite.replies.insert(number, reply.clone());
         }
         Ok(reply)
     }
 
-    async fn commit(&self, session: SessionId) -> Result<Committed, SessionError> {
+    async fn commit(
+        &self,
+        session: SessionId,
+        options: CommitOptions,
+    ) -> Result<Committed, SessionError> {
         self.check_session()?;
         self.record(Call::Commit(session));
-        let at = LogIndex(9);
-        match self.backend() {
-            Some(mut sqlite) => sqlite.commit(),
-            None => self.session.clone().map(|_| Committed { at, wrote: true }),
+        let Some(mut sqlite) = self.backend() else {
+            let at = LogIndex(9);
+            return self.session.clone().map(|_| Committed { at, wrote: true });
+        };
+        let committed = sqlite.commit()?;
+        if let CommitKind::Named(name) = options.kind {
+            sqlite.named_commits.insert(name.name, committed.at);
         }
+        Ok(committed)
     }
 
     async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
@@ -345,18 +344,6 @@ impl Sessions for Mock {
             .backend()
             .and_then(|sqlite| sqlite.named_commits.get(&name).copied());
         Ok(at.map_or(absent, FoundCommit::Committed))
-    }
-
-    async fn commit_named(
-        &self,
-        session: SessionId,
-        name: CommitName,
-    ) -> Result<Committed, SessionError> {
-        let committed = self.commit(session).await?;
-        if let Some(mut sqlite) = self.backend() {
-            sqlite.named_commits.insert(name.name, committed.at);
-        }
-        Ok(committed)
     }
 
     async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {

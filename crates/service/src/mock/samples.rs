@@ -37,6 +37,7 @@ pub fn response_with(outcomes: Vec<Outcome>) -> Response {
         entry: None,
         served_by: None,
         replayed: false,
+        failed: false,
     }
 }
 

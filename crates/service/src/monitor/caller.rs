@@ -1,47 +1,52 @@
-//! The client on whose behalf a task runs statements.
-//!
-//! The options of a request are public structs that can't gain a field, so the caller is a property
-//! of the connection's task instead.
+//! The client on whose behalf a statement runs, as operators see it in the activity and the log.
 
-use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use subtle::ConstantTimeEq;
 
-tokio::task_local! {
-    static CURRENT: RefCell<Arc<Caller>>;
-}
-
-/// The client of a connection.
+/// The client of a request. The default is the node's own process. Clones share their strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
-    /// The protocol and the client's address.
-    pub client: String,
-    /// The user whose password was verified.
-    pub user: Option<String>,
-    /// The secret with which the client can cancel its own statements.
-    pub cancel_key: Option<String>,
+    client: Option<Arc<str>>,
+    user: Option<Arc<str>>,
+    cancel_key: Option<Arc<str>>,
 }
 
 impl Caller {
-    /// Runs the task of a connection.
-    pub(crate) fn scope<F: Future>(
-        protocol: &str,
-        address: SocketAddr,
-        task: F,
-    ) -> impl Future<Output = F::Output> + use<F> {
+    /// Returns the client that has connected from `address` with `protocol`.
+    #[must_use]
+    pub fn connected(protocol: &str, address: SocketAddr) -> Self {
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-        let caller = Self {
-            client: format!("{protocol} from {address}"),
+        Self {
+            client: Some(format!("{protocol} from {address}").into()),
             ..Self::default()
-        };
-        CURRENT.scope(RefCell::new(Arc::new(caller)), task)
+        }
     }
 
-    /// Returns the caller of the current task, or `None` if the task doesn't serve a connection.
+    /// Sets the user whose password was verified.
     #[must_use]
-    pub fn current() -> Option<Arc<Self>> {
-        CURRENT.try_with(|caller| caller.borrow().clone()).ok()
+    pub fn with_user(mut self, user: Option<&str>) -> Self {
+        self.user = user.map(Arc::from);
+        self
+    }
+
+    /// Sets the secret with which the client can cancel its own statements.
+    #[must_use]
+    pub fn with_cancel_key(mut self, key: Option<&str>) -> Self {
+        self.cancel_key = key.map(Arc::from);
+        self
+    }
+
+    /// Returns the protocol and the client's address, unless the caller is this process.
+    #[must_use]
+    pub fn client(&self) -> Option<&str> {
+        self.client.as_deref()
+    }
+
+    /// Returns the user whose password was verified.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
     }
 
     /// Returns whether `key` is this caller's cancel key, in a time that doesn't depend on where
@@ -50,29 +55,5 @@ impl Caller {
     pub fn has_cancel_key(&self, key: &str) -> bool {
         let own = self.cancel_key.as_deref();
         own.is_some_and(|own| own.as_bytes().ct_eq(key.as_bytes()).into())
-    }
-
-    /// Sets the user of the connection's next statements.
-    pub fn set_user(user: Option<&str>) {
-        Self::set(|it| it.user.as_deref(), |it| &mut it.user, user);
-    }
-
-    /// Sets the cancel key of the connection's next statements.
-    pub fn set_cancel_key(key: Option<&str>) {
-        Self::set(|it| it.cancel_key.as_deref(), |it| &mut it.cancel_key, key);
-    }
-
-    fn set(
-        get: fn(&Self) -> Option<&str>,
-        field: fn(&mut Self) -> &mut Option<String>,
-        value: Option<&str>,
-    ) {
-        // A task without a connection has no caller to change.
-        let _is_connection = CURRENT.try_with(|caller| {
-            let mut caller = caller.borrow_mut();
-            if get(&caller) != value {
-                *field(Arc::make_mut(&mut caller)) = value.map(str::to_owned);
-            }
-        });
     }
 }

@@ -397,6 +397,7 @@ impl Client {
         let options = WriteOptions {
             wait_max: Some(wait_max),
             key,
+            ..WriteOptions::default()
         };
         let executing = self.database.execute(request, options);
         let execute_and_classify = self.with_timeout_check("write", wait_max, executing).await;

@@ -14,7 +14,10 @@ use super::{Client, RETRIES, first_error, integers, numbers};
 use crate::history::{CallResult, Operation, SessionEnd};
 use sqlrep_core::{ReadBound, ReadLevel, Retry, WriteError};
 use sqlrep_node::WRITE_WAIT_MAX;
-use sqlrep_service::{Committed, End, SessionError, SessionId, SessionOptions, WRITER_WAIT_MAX};
+use sqlrep_service::{
+    CommitOptions, Committed, End, RunOptions, SessionError, SessionId, SessionOptions,
+    WRITER_WAIT_MAX,
+};
 use sqlrep_sql::{Begin, Reply, Request, Statement};
 use std::time::Duration;
 
@@ -177,7 +180,7 @@ impl Client {
             total_max,
             ..SessionOptions::new(begin)
         };
-        let opening = self.database.open(options);
+        let opening = self.database.open(options.into());
         // In page mode, opening a session waits for a leader and then for the write lock.
         let limit = wait_max.max(WRITER_WAIT_MAX);
         match self
@@ -228,7 +231,7 @@ impl Client {
             statements: sql.iter().map(Statement::text).collect(),
             ..Request::default()
         };
-        let running = self.database.run(id, request);
+        let running = self.database.run(id, request, RunOptions::default());
         let ran = self
             .with_timeout_check("session statement", total_max, running)
             .await;
@@ -281,7 +284,7 @@ impl Client {
 
     async fn send_commit(&self, open: &OpenSession) -> Result<Committed, SessionError> {
         let limit = open.total_max + WRITE_WAIT_MAX;
-        let committing = self.database.commit(open.id);
+        let committing = self.database.commit(open.id, CommitOptions::default());
         self.with_timeout_check("session commit", limit, committing)
             .await
     }

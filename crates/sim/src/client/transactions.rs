@@ -180,7 +180,7 @@ impl Client {
         };
         let options = WriteOptions {
             wait_max: Some(self.random.millis(300, 6_000)),
-            key: None,
+            ..WriteOptions::default()
         };
         let error = self.database.execute(request, options).await.err();
         self.world

@@ -84,4 +84,16 @@ impl Reply {
         error.code &= !PARTLY_APPLIED;
         marked
     }
+
+    /// Clears that flag too, and returns whether the write failed without changing anything.
+    /// `is_transaction` is [`Request::is_transaction`].
+    pub fn take_failure(&mut self, is_transaction: bool) -> bool {
+        let is_partly_applied = self.take_partly_applied();
+        if is_transaction {
+            let is_error = |outcome| matches!(outcome, &Outcome::Failed(_));
+            self.outcomes.iter().any(is_error)
+        } else {
+            self.all_failed() && !is_partly_applied
+        }
+    }
 }

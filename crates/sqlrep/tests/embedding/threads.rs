@@ -18,7 +18,6 @@ fn handles() {
     shared::<sqlrep::Error>();
     shared::<sqlrep::Row>();
     shared::<Node>();
-    shared::<sqlrep_node::NodeBuilder>();
 }
 
 fn futures(node: Node) {

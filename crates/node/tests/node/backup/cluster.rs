@@ -1,6 +1,7 @@
 //! Fixture for a three-node, in-process cluster with continuous backup and adjustable clocks.
 
 use crate::SEGMENT_BYTES;
+use crate::builder::TestNode;
 use sqlrep_core::{IdempotencyKey, LogIndex};
 use sqlrep_disk::RealDisk;
 use sqlrep_env::{Clock, Env, Moment, UnixMillis};
@@ -96,7 +97,7 @@ impl Cluster {
     }
 
     async fn launch(&mut self, at: usize, backup: ContinuousBackup) -> Node {
-        let builder = Node::builder(self.directory.path().join(at.to_string()))
+        let builder = TestNode::new(self.directory.path().join(at.to_string()))
             .mode(self.mode)
             .profile(Profile::Fast)
             .with(|options| {

@@ -1,6 +1,7 @@
 //! The backup of an inline store runs on the application's runtime, which outlives the node.
 
 use super::LIMIT;
+use crate::builder::TestNode;
 use crate::small_segments;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -65,7 +66,7 @@ async fn assert_freed_by(end: impl AsyncFnOnce(Node)) {
     let directory = tempfile::tempdir().unwrap();
     let (store, captured) = (Arc::new(UnreachableStore), Arc::new(1));
     let remains = (Arc::downgrade(&store), Arc::downgrade(&captured));
-    let node = Node::builder(directory.path())
+    let node = TestNode::new(directory.path())
         .with(small_segments)
         .with(|options| {
             options.backup_takeover = vec![Owner::Unknown];

@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::{LIMIT, ids, wait_until};
 use crate::SEGMENT_BYTES;
+use crate::builder::TestNode;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{
@@ -49,7 +50,7 @@ impl Fixture {
     }
 
     async fn start(&self, name: &str, takeover: &[Owner]) -> Node {
-        let builder = Node::builder(self.path(name))
+        let builder = TestNode::new(self.path(name))
             .mode(Mode::Page)
             .profile(Profile::Fast)
             .with(|options| {

@@ -1,6 +1,7 @@
 //! Databases that depend on an application's own collations, functions and modules.
 
 use super::*;
+use crate::builder::TestNode;
 use sqlrep_sql::{Outcome, Rules};
 use sqlrep_vfs::rusqlite::functions::FunctionFlags;
 use std::path::Path;
@@ -162,7 +163,7 @@ async fn assert_no_index_is_reordered(mode: Mode) {
 #[tokio::test]
 async fn reindex_adopts_the_order_of_the_nodes_before_version_8() {
     let directory = tempfile::tempdir().unwrap();
-    let builder = Node::builder(directory.path().join("node"))
+    let builder = TestNode::new(directory.path().join("node"))
         .mode(Mode::Statement)
         .with(crate::small_segments)
         .with(|options| options.rules_max = Rules::V7);

@@ -1,6 +1,7 @@
 //! Loads of schemas that some connections can't open, and databases that have such a schema.
 
 use super::{Fixture, TIMEOUT, Upload};
+use crate::builder::TestNode;
 use crate::small_segments;
 use sqlrep_node::{Mode, Node};
 use sqlrep_service::{BackupFormat, FileError, LoadOptions, QueryOptions};
@@ -22,7 +23,7 @@ fn wide_view() -> String {
 }
 
 async fn start(directory: &Path, mode: Mode, rules: Rules, join: Option<&Node>) -> Node {
-    let node = Node::builder(directory)
+    let node = TestNode::new(directory)
         .mode(mode)
         .join(join.map(Node::raft_address))
         .with(small_segments)

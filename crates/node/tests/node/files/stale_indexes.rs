@@ -1,6 +1,7 @@
 //! Databases with indexes whose expressions another SQLite has computed.
 
 use super::*;
+use crate::builder::TestNode;
 use sqlrep_service::WriteOptions;
 use sqlrep_vfs::rusqlite::functions::FunctionFlags;
 use std::path::Path;
@@ -61,7 +62,7 @@ async fn recorded(record: &Path, count: usize) {
 async fn restart(Fixture { node, directory }: Fixture, meanwhile: impl FnOnce()) -> Fixture {
     node.stop().await;
     meanwhile();
-    let builder = Node::builder(directory.path().join("node")).with(crate::small_segments);
+    let builder = TestNode::new(directory.path().join("node")).with(crate::small_segments);
     let node = Box::pin(builder.start()).await.unwrap();
     node.ready(TIMEOUT).await.unwrap();
     Fixture { node, directory }

@@ -142,7 +142,7 @@ async fn a_table_that_is_ordered_by_a_missing_collation_is_never_dumped_as_empty
 async fn members_report_the_difference_and_survive_a_leader_without_the_extension() {
     let directory = tempfile::tempdir().unwrap();
     // Long timeouts keep a busy machine from changing the leader.
-    let start = |builder: NodeBuilder| start(builder.profile(Profile::Wide));
+    let start = |builder: TestNode| start(builder.profile(Profile::Wide));
     let first = start(extended(directory.path(), 1)).await;
     create_schema(&first).await;
     let second = start(builder(directory.path(), 2).join([first.raft_address()])).await;

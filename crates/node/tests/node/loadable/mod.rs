@@ -3,13 +3,15 @@
 mod missing;
 mod sample;
 
+use crate::builder::TestNode;
 use crate::files::Upload;
 use crate::small_segments;
 use sample::library;
 use sqlrep_core::NodeId;
-use sqlrep_node::{Mode, Node, NodeBuilder, NodeError};
+use sqlrep_node::{Mode, Node, NodeError};
 use sqlrep_service::{
-    BackupFormat, BackupOptions, FileError, LoadOptions, QueryOptions, SessionError, SessionOptions,
+    BackupFormat, BackupOptions, CommitOptions, FileError, LoadOptions, OpenOptions, QueryOptions,
+    RunOptions, SessionError, SessionKind, SessionOptions,
 };
 use sqlrep_sql::{Begin, Outcome, Reply, Request, Value};
 use std::path::Path;
@@ -35,23 +37,23 @@ const SCHEMA: &[&str] = &[
     "INSERT INTO memo SELECT v FROM plain",
 ];
 
-fn builder(directory: &Path, id: u64) -> NodeBuilder {
-    let builder = Node::builder(directory.join(id.to_string())).with(small_segments);
+fn builder(directory: &Path, id: u64) -> TestNode {
+    let builder = TestNode::new(directory.join(id.to_string())).with(small_segments);
     builder.node_id(NodeId::new(id).unwrap())
 }
 
 /// Returns a builder for a node that has `sample.so`.
-fn extended(directory: &Path, id: u64) -> NodeBuilder {
+fn extended(directory: &Path, id: u64) -> TestNode {
     builder(directory, id).extensions(library(directory, "sample.so"))
 }
 
-async fn start(builder: NodeBuilder) -> Node {
+async fn start(builder: TestNode) -> Node {
     let node = Box::pin(builder.start()).await.unwrap();
     node.ready(LIMIT).await.unwrap();
     node
 }
 
-async fn start_error(builder: NodeBuilder) -> NodeError {
+async fn start_error(builder: TestNode) -> NodeError {
     let started = Box::pin(builder.start()).await;
     started.map(|node| node.id()).unwrap_err()
 }
@@ -202,10 +204,19 @@ async fn a_nondeterministic_function_runs_once_for_each_write() {
     // The replay of an optimistic transaction must not commit a value that the client never saw.
     let options = SessionOptions::new(Begin::Deferred);
     let sessions = node.database();
-    let session = sessions.open_private(options).await.unwrap();
+    let session = sessions
+        .open(OpenOptions::new(options, SessionKind::Optimistic))
+        .await
+        .unwrap();
     let insert = Request::execute("INSERT INTO t VALUES (-1, ticket()) RETURNING v");
-    sessions.run(session, insert).await.unwrap();
-    let error = sessions.commit(session).await.unwrap_err();
+    sessions
+        .run(session, insert, RunOptions::default())
+        .await
+        .unwrap();
+    let error = sessions
+        .commit(session, CommitOptions::default())
+        .await
+        .unwrap_err();
     assert!(
         matches!(
             error,

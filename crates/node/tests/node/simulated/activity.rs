@@ -7,7 +7,7 @@ use super::world::{LIMIT, World, simulated};
 use sqlrep_core::{IdempotencyKey, Retry};
 use sqlrep_node::Node;
 use sqlrep_service::monitor::{Activity, ActivityKind, CancelOutcome};
-use sqlrep_service::{SessionId, SessionOptions, WriteOptions};
+use sqlrep_service::{CommitOptions, RunOptions, SessionId, SessionOptions, WriteOptions};
 use sqlrep_sql::{Begin, Request};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -37,9 +37,13 @@ fn transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node() 
             ..SessionOptions::new(Begin::Immediate)
         };
         let database = client.database();
-        let session = database.open(options.clone()).await.unwrap();
+        let session = database.open(options.clone().into()).await.unwrap();
         database
-            .run(session, request_of(&["DELETE FROM t WHERE id > 0"]))
+            .run(
+                session,
+                request_of(&["DELETE FROM t WHERE id > 0"]),
+                RunOptions::default(),
+            )
             .await
             .unwrap();
 
@@ -47,7 +51,14 @@ fn transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node() 
         for (node, key) in [(client, None), (client, key), (&nodes[at], None)] {
             let (database, wait_max) = (node.database(), None);
             let insert = request_of(&["INSERT INTO t (x) VALUES ('hush')"]);
-            let write = database.execute(insert, WriteOptions { wait_max, key });
+            let write = database.execute(
+                insert,
+                WriteOptions {
+                    wait_max,
+                    key,
+                    ..WriteOptions::default()
+                },
+            );
             let (written, outcome) = tokio::join!(write, async {
                 let all = activity(operator).await;
                 let shown = Vec::from_iter(
@@ -73,14 +84,17 @@ fn transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node() 
             assert_eq!(outcome, CancelOutcome::Canceled);
             assert_eq!(written.unwrap_err().retry(), Retry::Useless);
         }
-        let (second, outcome) = tokio::join!(database.open(options), async {
+        let (second, outcome) = tokio::join!(database.open(options.into()), async {
             cancel(operator, &activity(operator).await[1]).await
         });
         assert!(second.is_err() && outcome == CancelOutcome::Canceled);
 
         let holder = activity(operator).await.remove(0);
         assert_eq!(cancel(operator, &holder).await, CancelOutcome::Canceled);
-        let error = database.commit(session).await.unwrap_err();
+        let error = database
+            .commit(session, CommitOptions::default())
+            .await
+            .unwrap_err();
         assert!(error.to_string().contains("canceled"), "{error}");
         assert_eq!(cancel(operator, &holder).await, CancelOutcome::NotFound);
         sleep(LIMIT).await;
@@ -95,7 +109,7 @@ async fn hold_writer(node: &Node) -> SessionId {
         idle_max: LIMIT,
         ..SessionOptions::new(Begin::Immediate)
     };
-    node.database().open(options).await.unwrap()
+    node.database().open(options.into()).await.unwrap()
 }
 
 /// Returns three writes, whose texts end in `c0`, `c1` and `c2`.
@@ -231,18 +245,27 @@ fn transactions_and_queued_writes_name_their_database() {
             statistics().await;
             let database = nodes[0].catalog().open(name).await.unwrap();
             let session = database
-                .open(SessionOptions::new(Begin::Immediate))
+                .open(SessionOptions::new(Begin::Immediate).into())
                 .await
                 .unwrap();
             database
-                .run(session, request_of(&["DELETE FROM t"]))
+                .run(
+                    session,
+                    request_of(&["DELETE FROM t"]),
+                    RunOptions::default(),
+                )
                 .await
                 .unwrap();
-            database.commit(session).await.unwrap();
+            database
+                .commit(session, CommitOptions::default())
+                .await
+                .unwrap();
             let queued = request_of(&["UPDATE t SET x = 1"]);
-            let listed = vec![database.list_queued(&queued)];
-            let writes = vec![(queued, IdempotencyKey::new(name).unwrap())];
-            assert!(database.execute_listed(writes, listed).await[0].is_ok());
+            let write = sqlrep_service::BatchedWrite {
+                listing: database.list_queued(&queued, &Default::default()),
+                ..sqlrep_service::BatchedWrite::new(queued, IdempotencyKey::new(name).unwrap())
+            };
+            assert!(database.execute_batch(vec![write]).await[0].is_ok());
             let all = statistics().await;
             let named = Vec::from_iter(all.iter().map(|(_, it)| it.database.as_deref()));
             assert_eq!(named, [expected; 2]);

@@ -73,7 +73,7 @@ fn a_weak_session_waits_for_a_leader() {
         world.network.heal();
         let mut options = SessionOptions::new(Begin::Read);
         options.level = ReadLevel::Weak;
-        Box::pin(via.database().open(options)).await.unwrap();
+        Box::pin(via.database().open(options.into())).await.unwrap();
     });
 }
 

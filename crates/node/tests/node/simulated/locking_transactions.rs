@@ -10,7 +10,10 @@ use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadLevel, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_node::Node;
-use sqlrep_service::{Database, End, SessionError, SessionId, SessionOptions, WRITER_WAIT_MAX};
+use sqlrep_service::{
+    CommitOptions, Database, End, RunOptions, SessionError, SessionId, SessionOptions,
+    WRITER_WAIT_MAX,
+};
 use sqlrep_sql::{Begin, Request};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +31,10 @@ fn long_timeouts(begin: Begin) -> SessionOptions {
 }
 
 async fn open_with_long_timeouts(node: &Node, begin: Begin) -> SessionId {
-    node.database().open(long_timeouts(begin)).await.unwrap()
+    node.database()
+        .open(long_timeouts(begin).into())
+        .await
+        .unwrap()
 }
 
 /// Sends a write from a separate task, and gives it time to enter the queue.
@@ -63,7 +69,7 @@ fn writers_run_in_arrival_order() {
         let first = spawn_write(&nodes[1], "UPDATE t SET x = x + 1 WHERE id = 3").await;
         let database: Arc<dyn Database> = nodes[2].database();
         let opening = tokio::spawn(async move {
-            let opened = database.open(long_timeouts(Begin::Immediate)).await;
+            let opened = database.open(long_timeouts(Begin::Immediate).into()).await;
             opened.unwrap()
         });
         tokio::time::sleep(ENQUEUE_DELAY).await;
@@ -94,11 +100,17 @@ fn transaction_sees_the_writes_of_the_previous_transaction() {
         let database: Arc<dyn Database> = nodes[1].database();
         let other = tokio::spawn(async move {
             let two = database
-                .open(long_timeouts(Begin::Immediate))
+                .open(long_timeouts(Begin::Immediate).into())
                 .await
                 .unwrap();
-            let reply = database.run(two, request_of(&[sum])).await.unwrap();
-            database.commit(two).await.unwrap();
+            let reply = database
+                .run(two, request_of(&[sum]), RunOptions::default())
+                .await
+                .unwrap();
+            database
+                .commit(two, CommitOptions::default())
+                .await
+                .unwrap();
             integers(&reply)
         });
         run(&nodes[0], one, &[sum, "UPDATE t SET x = 0 WHERE id = 1"])
@@ -194,7 +206,7 @@ fn session_opened_for_a_disconnected_client_is_rolled_back() {
         let held = open_with_long_timeouts(&nodes[leader], Begin::Immediate).await;
         let open = |_| {
             let database: Arc<dyn Database> = follower.database();
-            tokio::spawn(async move { database.open(long_timeouts(Begin::Immediate)).await })
+            tokio::spawn(async move { database.open(long_timeouts(Begin::Immediate).into()).await })
         };
         let opening: Vec<_> = (0..3).map(open).collect();
         tokio::time::sleep(ENQUEUE_DELAY).await;
@@ -266,7 +278,10 @@ fn wait_for_the_write_lock_times_out() {
             assert!(is_expired, "{error}");
         };
         for node in &nodes {
-            let rejected = node.database().open(long_timeouts(Begin::Immediate)).await;
+            let rejected = node
+                .database()
+                .open(long_timeouts(Begin::Immediate).into())
+                .await;
             assert_expired(&rejected.unwrap_err());
         }
         let insert = "INSERT INTO t VALUES (3, 3)";

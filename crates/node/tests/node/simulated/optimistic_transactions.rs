@@ -8,13 +8,19 @@ use super::sessions::{
 use super::world::{LIMIT, World, simulated, write};
 use sqlrep_core::WriteError;
 use sqlrep_node::Node;
-use sqlrep_service::{CommitName, End, FoundCommit, SessionError, SessionId, SessionOptions};
+use sqlrep_service::{
+    CommitKind, CommitName, End, FoundCommit, OpenOptions, SessionError, SessionId, SessionKind,
+    SessionOptions,
+};
 use sqlrep_sql::{Begin, Outcome, Value};
 
 async fn open(node: &Node, begin: Begin) -> SessionId {
     let opened = node
         .database()
-        .open_private(SessionOptions::new(begin))
+        .open(OpenOptions::new(
+            SessionOptions::new(begin),
+            SessionKind::Optimistic,
+        ))
         .await;
     opened.unwrap()
 }
@@ -138,7 +144,10 @@ fn session_survives_a_leader_change_before_commit() {
 
         let mut options = SessionOptions::new(Begin::Immediate);
         options.idle_max = LIMIT;
-        let opened = nodes[owner].database().open_private(options).await;
+        let opened = nodes[owner]
+            .database()
+            .open(OpenOptions::new(options, SessionKind::Optimistic))
+            .await;
         let session = opened.unwrap();
         run(&nodes[owner], session, &["INSERT INTO t VALUES (5, 50)"])
             .await
@@ -197,12 +206,18 @@ fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
         let statements = ["SELECT x FROM t", "DELETE FROM t"];
         run(&nodes[2], session, &statements).await.unwrap();
         write(&nodes[0], "UPDATE t SET x = x + 1".to_owned()).await;
-        let conflict = nodes[2].database().commit_once(session).await;
+        let conflict = nodes[2]
+            .database()
+            .commit(session, CommitKind::Once.into())
+            .await;
         assert_eq!(conflict, Err(WriteError::Conflict.into()));
         nodes.remove(2).stop().await;
         // If the connection to the stopped node is still closing, the call's outcome is unknown at
         // first, but it resolves to the same result.
-        let repeated = nodes[0].database().commit_once(session).await;
+        let repeated = nodes[0]
+            .database()
+            .commit(session, CommitKind::Once.into())
+            .await;
         assert_eq!(
             repeated,
             Err(SessionError::Ended(End::Refused(WriteError::Conflict)))
@@ -220,7 +235,10 @@ fn only_one_session_commits_under_a_name() {
             .await
             .unwrap();
         write(&nodes[0], "UPDATE t SET x = 0".to_owned()).await;
-        let conflict = nodes[0].database().commit_named(session, name(0)).await;
+        let conflict = nodes[0]
+            .database()
+            .commit(session, CommitKind::Named(name(0)).into())
+            .await;
         assert_eq!(conflict, Err(WriteError::Conflict.into()));
         let found = nodes[1].database().find_commit(7).await;
         assert_eq!(found, Ok(FoundCommit::Absent(name(1))));
@@ -231,7 +249,11 @@ fn only_one_session_commits_under_a_name() {
             run(node, session, &["UPDATE t SET x = x + 1"])
                 .await
                 .unwrap();
-            results.push(node.database().commit_named(session, name(1)).await);
+            results.push(
+                node.database()
+                    .commit(session, CommitKind::Named(name(1)).into())
+                    .await,
+            );
         }
         let at = results[0].as_ref().unwrap().at;
         let duplicate = Err(SessionError::Ended(End::Committed(Some(at))));

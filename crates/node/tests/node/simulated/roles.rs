@@ -137,7 +137,14 @@ fn roles_settle_and_no_write_is_lost_under_random_faults() {
                     let (wait_max, key) = (Some(SECOND), None);
                     match node
                         .database()
-                        .execute(request, WriteOptions { wait_max, key })
+                        .execute(
+                            request,
+                            WriteOptions {
+                                wait_max,
+                                key,
+                                ..WriteOptions::default()
+                            },
+                        )
                         .await
                     {
                         Ok(_) => done.insert(next),

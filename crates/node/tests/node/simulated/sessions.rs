@@ -5,7 +5,10 @@ use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadError, ReadLevel, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_node::{Mode, Node, SESSIONS_MAX};
-use sqlrep_service::{Committed, Database, End, Role, SessionError, SessionId, SessionOptions};
+use sqlrep_service::{
+    CommitOptions, Committed, Database, End, Role, RunOptions, SessionError, SessionId,
+    SessionOptions,
+};
 use sqlrep_sql::{Begin, Outcome, Reply, Request, Statement, Value};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,16 +24,20 @@ pub(crate) fn request_of(texts: &[&str]) -> Request {
 }
 
 pub(crate) async fn open(node: &Node, begin: Begin) -> SessionId {
-    let opened = Box::pin(node.database().open(SessionOptions::new(begin))).await;
+    let opened = Box::pin(node.database().open(SessionOptions::new(begin).into())).await;
     opened.unwrap()
 }
 
 pub(crate) async fn run(node: &Node, session: SessionId, sql: &[&str]) -> SessionResult<Reply> {
-    Box::pin(node.database().run(session, request_of(sql))).await
+    Box::pin(
+        node.database()
+            .run(session, request_of(sql), RunOptions::default()),
+    )
+    .await
 }
 
 pub(crate) async fn commit(node: &Node, session: SessionId) -> SessionResult<Committed> {
-    Box::pin(node.database().commit(session)).await
+    Box::pin(node.database().commit(session, CommitOptions::default())).await
 }
 
 pub(crate) async fn rollback(node: &Node, session: SessionId) -> SessionResult<()> {
@@ -214,7 +221,7 @@ fn timed_out_session_rejects_statements_instead_of_autocommitting() {
         options.idle_max = Duration::from_secs(2);
         options.total_max = Duration::from_secs(5);
         for (pause, expected) in [(2_100, End::Idle), (1_900, End::Total)] {
-            let session = node.database().open(options.clone()).await.unwrap();
+            let session = node.database().open(options.clone().into()).await.unwrap();
             let insert = "INSERT INTO t (x) VALUES (1)";
             run(node, session, &[insert]).await.unwrap();
             let end = loop {
@@ -291,7 +298,10 @@ fn leader_crash_during_commit_reports_an_accurate_outcome() {
             let insert = "INSERT INTO t (x) VALUES (random()) RETURNING id";
             run(&nodes[owner], session, &[insert]).await.unwrap();
             let database: Arc<dyn Database> = nodes[owner].database();
-            let committing = tokio::spawn(async move { database.commit(session).await });
+            let committing =
+                tokio::spawn(
+                    async move { database.commit(session, CommitOptions::default()).await },
+                );
             tokio::time::sleep(step * round).await;
             drop(nodes.remove(at));
             world.power_loss(at, Loss::Everything);
@@ -343,7 +353,7 @@ fn number_of_open_sessions_is_limited() {
         }
         let begin = || nodes[0].database();
         let full = begin()
-            .open(SessionOptions::new(Begin::Deferred))
+            .open(SessionOptions::new(Begin::Deferred).into())
             .await
             .unwrap_err();
         assert_eq!(
@@ -355,7 +365,7 @@ fn number_of_open_sessions_is_limited() {
         rollback(&nodes[0], open.pop().unwrap()).await.unwrap();
         assert!(
             begin()
-                .open(SessionOptions::new(Begin::Deferred))
+                .open(SessionOptions::new(Begin::Deferred).into())
                 .await
                 .is_ok()
         );
@@ -384,7 +394,7 @@ fn stopping_node_rolls_back_its_sessions_and_reports_why() {
         assert_eq!(ended, SessionError::Ended(End::NodeStopped));
         let rejected = stopping
             .database()
-            .open(SessionOptions::new(Begin::Read))
+            .open(SessionOptions::new(Begin::Read).into())
             .await;
         assert!(rejected.is_err());
         assert_eq!(query_integer(other, "SELECT count(*) FROM t").await, 3);
@@ -406,14 +416,18 @@ fn read_level_determines_whether_a_session_needs_a_leader() {
         drop(nodes);
         let mut options = SessionOptions::new(Begin::Read);
         options.bound.wait_max = Some(Duration::from_secs(3));
-        let rejected = last.database().open(options.clone()).await.unwrap_err();
+        let rejected = last
+            .database()
+            .open(options.clone().into())
+            .await
+            .unwrap_err();
         let is_read_error = matches!(
             rejected,
             SessionError::Read(ReadError::NotLeader { .. } | ReadError::Timeout { .. })
         );
         assert!(is_read_error, "{rejected}");
         options.level = ReadLevel::None;
-        let session = last.database().open(options).await.unwrap();
+        let session = last.database().open(options.into()).await.unwrap();
         let reply = run(&last, session, &["SELECT count(*) FROM t"])
             .await
             .unwrap();

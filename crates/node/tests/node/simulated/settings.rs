@@ -7,7 +7,7 @@ use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::ReadLevel;
 use sqlrep_disk::Loss;
 use sqlrep_node::Node;
-use sqlrep_service::{Role, SessionOptions};
+use sqlrep_service::{OpenOptions, Role, SessionKind, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Request, Rules, Statement, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -173,8 +173,12 @@ fn a_transaction_that_spans_the_change_cannot_commit_an_orphan() {
         for is_private in [true, false] {
             let (database, options) = (nodes[1].database(), SessionOptions::new(Begin::Immediate));
             let session = match is_private {
-                true => database.open_private(options).await,
-                false => database.open(options).await,
+                true => {
+                    database
+                        .open(OpenOptions::new(options, SessionKind::Optimistic))
+                        .await
+                }
+                false => database.open(options.into()).await,
             };
             let session = session.unwrap();
             let insert = ["INSERT INTO c VALUES (1)"];

@@ -65,8 +65,7 @@ async fn reader(node: Arc<Node>, finished: Arc<AtomicBool>) -> (usize, Duration)
         for level in [ReadLevel::None, ReadLevel::Linearizable] {
             let options = QueryOptions {
                 level,
-                bound: ReadBound::default(),
-                run_max: None,
+                ..QueryOptions::linearizable()
             };
             let (began, query) = (Instant::now(), Request::query("SELECT count(*) FROM t"));
             let response = Box::pin(node.query(query, options)).await.unwrap();

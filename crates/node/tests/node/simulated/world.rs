@@ -160,8 +160,7 @@ pub(crate) async fn write(node: &Node, sql: String) {
 pub(crate) async fn rows(node: &Node, sql: &str, level: ReadLevel) -> Option<Vec<Vec<Value>>> {
     let options = QueryOptions {
         level,
-        bound: ReadBound::default(),
-        run_max: None,
+        ..QueryOptions::linearizable()
     };
     let response = Box::pin(node.query(Request::query(sql), options)).await;
     match response.ok()?.reply.outcomes.into_iter().next().unwrap() {

@@ -9,7 +9,10 @@ use super::sessions::{
 use super::world::{LIMIT, World, simulated, write};
 use sqlrep_core::{ReadLevel, Retry, WriteError};
 use sqlrep_node::Node;
-use sqlrep_service::{Database, SessionError, SessionId, SessionOptions, WriteOptions, WriterWait};
+use sqlrep_service::{
+    CommitKind, Database, OpenOptions, RunOptions, SessionError, SessionId, SessionKind,
+    SessionOptions, WriteOptions, WriterWait,
+};
 use sqlrep_sql::Begin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -30,7 +33,12 @@ fn options(begin: Begin) -> SessionOptions {
 
 async fn lock(database: &dyn Database, busy_max: Duration) -> Result<SessionId, SessionError> {
     let wait = WriterWait::new(busy_max, "the test");
-    database.open_writer(options(Begin::Immediate), wait).await
+    database
+        .open(OpenOptions::new(
+            options(Begin::Immediate),
+            SessionKind::Writer(wait),
+        ))
+        .await
 }
 
 async fn start_with(seed: u64, setting: &str, value: bool) -> (World, Vec<Node>) {
@@ -50,13 +58,22 @@ async fn assert_concurrent_writers_succeed(nodes: &[Node]) {
             for _ in 0..10 {
                 let session = match number % 2 {
                     0 => lock(&*database, LIMIT).await,
-                    _ => database.open(options(Begin::Deferred)).await,
+                    _ => database.open(options(Begin::Deferred).into()).await,
                 };
                 let session = session.unwrap();
                 for sql in [INSERT, "UPDATE t SET x = x + 1 WHERE id = 1"] {
-                    database.run(session, request_of(&[sql])).await.unwrap();
+                    database
+                        .run(session, request_of(&[sql]), RunOptions::default())
+                        .await
+                        .unwrap();
                 }
-                assert!(database.commit_once(session).await.unwrap().wrote);
+                assert!(
+                    database
+                        .commit(session, CommitKind::Once.into())
+                        .await
+                        .unwrap()
+                        .wrote
+                );
             }
         })
     };
@@ -148,7 +165,12 @@ fn busy_timeout_sets_the_wait() {
             let busy = database.execute(request_of(&[&pragma, INSERT]), WriteOptions::default());
             assert_busy(busy.await.unwrap_err().into(), since, seconds);
 
-            let private = database.open_private(options(Begin::Deferred)).await;
+            let private = database
+                .open(OpenOptions::new(
+                    options(Begin::Deferred),
+                    SessionKind::Optimistic,
+                ))
+                .await;
             let private = private.unwrap();
             run(node, private, &[&pragma, INSERT]).await.unwrap();
             let since = Instant::now();
@@ -259,7 +281,10 @@ fn pipelined_transaction_may_see_a_lost_commit_but_cannot_commit() {
 fn transaction_that_reads_first_stays_optimistic() {
     simulated(async || {
         let nodes = start_with_rows(&mut World::new(79)).await;
-        let session = nodes[0].database().open(options(Begin::Deferred)).await;
+        let session = nodes[0]
+            .database()
+            .open(options(Begin::Deferred).into())
+            .await;
         let session = session.unwrap();
         for sql in [COUNT, INSERT] {
             run(&nodes[0], session, &[sql]).await.unwrap();

@@ -88,8 +88,14 @@ fn a_key_belongs_to_one_database() {
             for name in ["default", "a", "b"] {
                 let (wait_max, key) = (None, Some(IdempotencyKey::new("k").unwrap()));
                 let (database, insert) = (open(node, name).await, "INSERT INTO t (x) VALUES (1)");
-                let response =
-                    database.execute(request_of(&[insert]), WriteOptions { wait_max, key });
+                let response = database.execute(
+                    request_of(&[insert]),
+                    WriteOptions {
+                        wait_max,
+                        key,
+                        ..WriteOptions::default()
+                    },
+                );
                 assert_eq!(response.await.unwrap().replayed, attempt > 0);
                 assert_eq!(sum(&nodes, name).await, 1);
             }

@@ -18,7 +18,7 @@ fn sessions_of_one_database_leave_room_for_another() {
         let begin = async |name| {
             open(&nodes[0], name)
                 .await
-                .open(SessionOptions::new(Begin::Read))
+                .open(SessionOptions::new(Begin::Read).into())
                 .await
         };
         let opened = join_all((0..SESSIONS_MAX).map(|_| begin("busy"))).await;
@@ -40,7 +40,7 @@ fn a_waiting_forwarded_write_leaves_room_for_another_database() {
         let (from, to) = (&nodes[(leader(&nodes) + 1) % 3], &nodes[leader(&nodes)]);
         let (busy, holder) = (open(from, "busy").await, open(to, "busy").await);
         let session = holder
-            .open(SessionOptions::new(Begin::Immediate))
+            .open(SessionOptions::new(Begin::Immediate).into())
             .await
             .unwrap();
         let large = format!("INSERT INTO t VALUES (1, '{}')", "x".repeat(100_000));

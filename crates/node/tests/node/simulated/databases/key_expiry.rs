@@ -35,8 +35,8 @@ fn applied(node: &Node) -> LogIndex {
 async fn insert(node: &Node, number: usize, known: LogIndex) -> Result<Response, WriteError> {
     let key = IdempotencyKey::new(&number.to_string()).unwrap();
     let options = WriteOptions {
-        wait_max: None,
         key: Some(key.known_at(known)),
+        ..WriteOptions::default()
     };
     let database = open(node, NAMES[number % 2]).await;
     let request = request_of(&["INSERT INTO t (x) VALUES (1)"]);

@@ -4,7 +4,7 @@ use super::{Handle, assert_equal, catalog, fill, insert, open, start, sum, try_w
 use crate::simulated::mode::test_in_both_modes;
 use crate::simulated::sessions::request_of;
 use crate::simulated::world::{World, simulated};
-use sqlrep_service::{SessionError, SessionOptions};
+use sqlrep_service::{CommitOptions, RunOptions, SessionError, SessionOptions};
 use sqlrep_sql::Begin;
 
 const GROW: &str = "INSERT INTO t VALUES (1000, randomblob(200000))";
@@ -28,9 +28,16 @@ fn a_database_cannot_grow_beyond_its_limit_but_can_reuse_its_space() {
         catalog(&nodes[0]).fork("a", "fork").await.unwrap();
         assert_full(&early).await;
         for begin in [Begin::Immediate, Begin::Deferred] {
-            let session = early.open(SessionOptions::new(begin)).await.unwrap();
-            early.run(session, request_of(&[GROW])).await.unwrap();
-            let error = early.commit(session).await.unwrap_err().to_string();
+            let session = early.open(SessionOptions::new(begin).into()).await.unwrap();
+            early
+                .run(session, request_of(&[GROW]), RunOptions::default())
+                .await
+                .unwrap();
+            let error = early
+                .commit(session, CommitOptions::default())
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(FULL), "{error}");
         }
         // Pages that are rolled back don't count, however many were spilled.
@@ -59,19 +66,31 @@ fn a_session_is_unknown_in_every_other_database() {
         for (own, other) in [("a", "b"), ("a", "default"), ("default", "a")] {
             let database = open(&nodes[0], own).await;
             let session = database
-                .open(SessionOptions::new(Begin::Immediate))
+                .open(SessionOptions::new(Begin::Immediate).into())
                 .await
                 .unwrap();
             for node in &nodes {
                 let (other, write) = (open(node, other).await, request_of(&["DELETE FROM t"]));
                 assert_eq!(
-                    other.run(session, write.clone()).await,
+                    other
+                        .run(session, write.clone(), RunOptions::default())
+                        .await,
                     Err(SessionError::NotFound)
                 );
-                assert_eq!(other.commit(session).await, Err(SessionError::NotFound));
-                open(node, own).await.run(session, write).await.unwrap();
+                assert_eq!(
+                    other.commit(session, CommitOptions::default()).await,
+                    Err(SessionError::NotFound)
+                );
+                open(node, own)
+                    .await
+                    .run(session, write, RunOptions::default())
+                    .await
+                    .unwrap();
             }
-            database.commit(session).await.unwrap();
+            database
+                .commit(session, CommitOptions::default())
+                .await
+                .unwrap();
             insert(&nodes[0], own, 1).await;
         }
     });

@@ -9,7 +9,7 @@ use crate::simulated::world::{World, simulated};
 use sqlrep_core::{IdempotencyKey, KeyLimits, ReadLevel, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_node::Node;
-use sqlrep_service::{SessionOptions, WriteOptions};
+use sqlrep_service::{CommitKind, RunOptions, SessionOptions, WriteOptions};
 use sqlrep_sql::Begin;
 use std::cell::Cell;
 use std::time::Duration;
@@ -57,11 +57,17 @@ fn other_databases_are_written_and_read_meanwhile() {
                         let database = open(node, name).await;
                         let before = sum_at(&database, ReadLevel::Linearizable).await;
                         insert(node, name, 1).await;
-                        let session = database.open(SessionOptions::new(Begin::Immediate));
+                        let session = database.open(SessionOptions::new(Begin::Immediate).into());
                         let session = session.await.unwrap();
                         let insert = request_of(&["INSERT INTO t (x) VALUES (1)"]);
-                        database.run(session, insert).await.unwrap();
-                        database.commit_once(session).await.unwrap();
+                        database
+                            .run(session, insert, RunOptions::default())
+                            .await
+                            .unwrap();
+                        database
+                            .commit(session, CommitKind::Once.into())
+                            .await
+                            .unwrap();
                         for level in [ReadLevel::Weak, ReadLevel::Strong] {
                             assert_eq!(sum_at(&database, level).await, before + 2);
                         }
@@ -90,8 +96,8 @@ fn a_retry_is_not_executed_again_and_delays_only_its_database() {
         let retries = async {
             for (attempt, node) in nodes.iter().enumerate() {
                 let options = WriteOptions {
-                    wait_max: None,
                     key: Some(IdempotencyKey::new("key").unwrap()),
+                    ..WriteOptions::default()
                 };
                 let (database, insert) = (open(node, "b").await, "INSERT INTO t (x) VALUES (1)");
                 let response = database.execute(request_of(&[insert]), options).await;
@@ -130,8 +136,8 @@ fn an_expiry_of_keys_delays_no_database() {
         let database = open(&nodes[0], "b").await;
         let keyed = async |number: i64| {
             let options = WriteOptions {
-                wait_max: None,
                 key: Some(IdempotencyKey::new(&number.to_string()).unwrap()),
+                ..WriteOptions::default()
             };
             let insert = request_of(&["INSERT INTO t (x) VALUES (1)"]);
             database.execute(insert, options).await.map(drop)

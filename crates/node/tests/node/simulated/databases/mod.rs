@@ -77,8 +77,7 @@ async fn fill(node: &Node, name: &str, rows: u32) {
 fn at_level(level: ReadLevel) -> QueryOptions {
     QueryOptions {
         level,
-        bound: sqlrep_core::ReadBound::default(),
-        run_max: None,
+        ..QueryOptions::linearizable()
     }
 }
 

@@ -12,7 +12,7 @@ use sqlrep_core::{IdempotencyKey, ReadLevel, Retry, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use sqlrep_node::Node;
-use sqlrep_service::{Admin, SessionOptions, WriteOptions};
+use sqlrep_service::{Admin, CommitKind, RunOptions, SessionOptions, WriteOptions};
 use sqlrep_sql::{Begin, Request};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,16 +81,23 @@ impl Race {
         )]);
         if x % 5 == 0 {
             let session = database
-                .open(SessionOptions::new(Begin::Immediate))
+                .open(SessionOptions::new(Begin::Immediate).into())
                 .await
                 .ok()?;
-            let reply = database.run(session, insert).await.ok()?;
-            database.commit_once(session).await.ok()?;
+            let reply = database
+                .run(session, insert, RunOptions::default())
+                .await
+                .ok()?;
+            database
+                .commit(session, CommitKind::Once.into())
+                .await
+                .ok()?;
             return Some(!reply.all_failed());
         }
         let options = WriteOptions {
             wait_max: Some(Duration::from_secs(2)),
             key: (x % 2 == 0).then(|| IdempotencyKey::new(&x.to_string()).unwrap()),
+            ..WriteOptions::default()
         };
         let mut result = database.execute(insert.clone(), options.clone()).await;
         let is_unknown = |error: &WriteError| error.retry() == Retry::Ambiguous;

@@ -6,7 +6,9 @@ use crate::simulated::sessions::{leader, request_of};
 use crate::simulated::world::{LIMIT, World, simulated};
 use futures_util::future::join_all;
 use sqlrep_service::monitor::{ActivityKind, CancelOutcome};
-use sqlrep_service::{End, SessionError, SessionId, SessionOptions};
+use sqlrep_service::{
+    CommitKind, CommitOptions, End, RunOptions, SessionError, SessionId, SessionOptions,
+};
 use sqlrep_sql::{Begin, Outcome};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -19,9 +21,12 @@ async fn hold_writer(database: &Handle) -> SessionId {
         idle_max: LIMIT,
         ..SessionOptions::new(Begin::Immediate)
     };
-    let session = database.open(options).await.unwrap();
+    let session = database.open(options.into()).await.unwrap();
     let insert = request_of(&["INSERT INTO t (x) VALUES (100)"]);
-    database.run(session, insert).await.unwrap();
+    database
+        .run(session, insert, RunOptions::default())
+        .await
+        .unwrap();
     session
 }
 
@@ -46,7 +51,10 @@ fn an_open_transaction_blocks_only_its_own_database() {
                 .fork(held, &format!("{held} 2"))
                 .await
                 .unwrap();
-            database.commit_once(session).await.unwrap();
+            database
+                .commit(session, CommitKind::Once.into())
+                .await
+                .unwrap();
         }
         for name in all {
             assert_eq!(sum(&nodes, name).await, 102);
@@ -66,7 +74,10 @@ fn a_deletion_rolls_back_the_transaction_and_rejects_the_waiting_writes() {
             catalog(&nodes[2]).delete("a").await.unwrap()
         });
         assert!(waiting.unwrap_err().is_rejection());
-        database.commit(session).await.unwrap_err();
+        database
+            .commit(session, CommitOptions::default())
+            .await
+            .unwrap_err();
         catalog(&nodes[0]).undelete(id, "a").await.unwrap();
         assert_eq!(sum(&nodes, "a").await, 0);
     });
@@ -79,10 +90,14 @@ fn a_commit_is_found_in_its_database_after_the_leader_is_lost() {
         let lost = nodes.remove(leader(&nodes));
         let database = open(&nodes[0], "a").await;
         let session = hold_writer(&database).await;
-        let at = database.commit_once(session).await.unwrap().at;
+        let at = database
+            .commit(session, CommitKind::Once.into())
+            .await
+            .unwrap()
+            .at;
         world.network.isolate(lost.id());
         drop(lost);
-        let repeated = database.commit_once(session).await;
+        let repeated = database.commit(session, CommitKind::Once.into()).await;
         assert_eq!(repeated, Err(SessionError::Ended(End::Committed(Some(at)))));
         assert_eq!(sum(&nodes, "a").await, 100);
     });

@@ -3,7 +3,7 @@
 use super::*;
 use crate::simulated::world::write;
 use sqlrep_pages_wire::Response;
-use sqlrep_service::SessionOptions;
+use sqlrep_service::{CommitOptions, RunOptions, SessionOptions};
 
 const PAUSE: Duration = Duration::from_millis(400);
 
@@ -113,13 +113,17 @@ async fn use_shop_until(node: &Node, begin: Begin, end: Instant) {
         _ => "SELECT count(*) FROM t",
     };
     while Instant::now() < end {
-        let session = shop.open(SessionOptions::new(begin)).await.unwrap();
+        let session = shop.open(SessionOptions::new(begin).into()).await.unwrap();
         for sql in [first, "INSERT INTO t (x) VALUES (2)"] {
             let request = sessions::request_of(&[sql]);
-            shop.run(session, request).await.unwrap();
+            shop.run(session, request, RunOptions::default())
+                .await
+                .unwrap();
             sleep(PAUSE / 2).await;
         }
-        shop.commit(session).await.unwrap();
+        shop.commit(session, CommitOptions::default())
+            .await
+            .unwrap();
     }
 }
 
@@ -160,7 +164,7 @@ fn following_waits_for_a_long_transaction_that_has_only_read() {
             total_max: 60 * SECOND,
             ..SessionOptions::new(Begin::Deferred)
         };
-        let session = nodes[first].database().open(options).await.unwrap();
+        let session = nodes[first].database().open(options.into()).await.unwrap();
         let read = sessions::run(&nodes[first], session, &["SELECT count(*) FROM t"]);
         read.await.unwrap();
         let mut program = run_on(&nodes[home], "web").await;
