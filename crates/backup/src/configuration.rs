@@ -186,7 +186,7 @@ impl ConfigurationFiles {
     }
 }
 
-#[cfg(all(test, feature = "places"))]
+#[cfg(all(test, feature = "destinations"))]
 mod tests {
     use super::*;
     use crate::store::DirectoryStore;

@@ -443,7 +443,7 @@ impl LeaseGuard {
 }
 
 #[cfg(test)]
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod tests {
     use super::*;
     use crate::Destination;

@@ -26,26 +26,26 @@ mod clock_steps;
 mod compactor;
 #[doc(hidden)]
 pub mod configuration;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod credentials;
 #[doc(hidden)]
 pub mod databases;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod destination;
 mod encryption;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod environment;
 mod error;
 #[cfg(test)]
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod fake_cloud;
 mod follow;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod full_backup;
 mod headers;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod heartbeat;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod https;
 mod lease;
 mod levels;
@@ -62,14 +62,14 @@ mod point_in_time;
 mod reader;
 mod recorded_checksum;
 mod redact;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod remote;
 mod restore;
 #[doc(hidden)]
 pub mod rotation;
 #[doc(hidden)]
 pub mod salvage;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod secret;
 mod sqlite;
 mod stamp;
@@ -82,18 +82,18 @@ mod writer;
 #[doc(hidden)]
 pub use blocking::limit_blocking_jobs;
 pub use compactor::{Compactor, Job};
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub use destination::{Config, ConfigEntry, Database, DatabaseDirectory, Destination, LogSettings};
 #[doc(hidden)]
 pub use encryption::is_encrypted;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 #[doc(hidden)]
 pub use encryption::{BackupKey, decrypt_if_encrypted, generate_age_key};
 pub use error::BackupError;
 pub use follow::{Follower, Pages};
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub use full_backup::{FullBackup, Marker};
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub use heartbeat::Heartbeat;
 pub use lease::{Lease, LeaseGuard};
 #[doc(hidden)]
@@ -106,7 +106,7 @@ pub use owner::{Grant, Owner, Provenance};
 pub use plan::{Goal, Plan};
 pub use redact::redact_url;
 pub use restore::{Restored, link_target, restore, restore_goal};
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub use secret::Secret;
 pub use sqlite::{
     ReplicateControl, ReplicateOptions, ReplicateStatus, Tuning, replicate, replicate_with,

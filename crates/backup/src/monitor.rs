@@ -237,7 +237,7 @@ impl Plan {
     }
 }
 
-#[cfg(all(test, feature = "places"))]
+#[cfg(all(test, feature = "destinations"))]
 mod tests {
     use super::*;
     use crate::store::{DirectoryStore, Level};

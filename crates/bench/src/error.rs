@@ -32,7 +32,7 @@ pub enum BenchError {
     Sqlite(#[from] rusqlite::Error),
     /// The log shut down without completing a request.
     #[error("the log shut down without completing a request")]
-    NoAnswer,
+    NoResponse,
     /// An in-process node failed.
     #[error("in-process node failed: {0}")]
     Node(#[from] NodeError),
@@ -56,7 +56,7 @@ pub enum BenchError {
     Http(std::io::Error),
     /// A node returned an unexpected response.
     #[error("unexpected response from a node: {0}")]
-    Answer(String),
+    Response(String),
     /// A node is temporarily unavailable and did not execute the request.
     #[error("node is unavailable: {0}")]
     Unavailable(String),
@@ -110,7 +110,7 @@ impl BenchError {
             Self::Read(error) => error.retry(),
             Self::Write(error) => error.retry(),
             Self::Query(error) => error.retry(),
-            Self::Sqlite(_) | Self::NoAnswer | Self::Answer(_) | Self::Lost { .. } => {
+            Self::Sqlite(_) | Self::NoResponse | Self::Response(_) | Self::Lost { .. } => {
                 Retry::Useless
             }
             Self::Unsteady { .. }

@@ -41,7 +41,7 @@ pub struct LargeBench {
     /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
     /// An empty directory on the disk under test, with free space of about twelve times `mib`.
-    pub folder: PathBuf,
+    pub work_directory: PathBuf,
     /// The source of time, randomness and threads.
     pub env: Env,
     /// The replication mode.
@@ -75,7 +75,7 @@ pub fn large(bench: &LargeBench) -> Result<Report, BenchError> {
 async fn run_benchmark(bench: &LargeBench) -> Result<Report, BenchError> {
     let cluster = Cluster {
         program: bench.program.clone(),
-        folder: bench.folder.clone(),
+        work_directory: bench.work_directory.clone(),
         mode: bench.mode,
         size: NODES,
         sync_floor: None,

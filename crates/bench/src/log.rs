@@ -191,7 +191,7 @@ impl LogLoad {
     }
 
     fn wait_for_completion(&self) -> Result<(), BenchError> {
-        let result = self.receiver.recv().map_err(|_| BenchError::NoAnswer)?;
+        let result = self.receiver.recv().map_err(|_| BenchError::NoResponse)?;
         Ok(result?)
     }
 
@@ -235,7 +235,7 @@ impl LogLoad {
         self.log.close(Box::new(move || {
             sender.send(()).ok();
         }));
-        receiver.recv().map_err(|_| BenchError::NoAnswer)
+        receiver.recv().map_err(|_| BenchError::NoResponse)
     }
 }
 
@@ -248,8 +248,8 @@ mod tests {
     #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_rows_with_durability() {
         let report = crate::error::until_steady(|| {
-            let folder = tempfile::tempdir().unwrap();
-            let disk = Arc::new(RealDisk::open(folder.path()).unwrap());
+            let work_directory = tempfile::tempdir().unwrap();
+            let disk = Arc::new(RealDisk::open(work_directory.path()).unwrap());
             let bench = LogBench {
                 rounds: 3,
                 slice: Duration::from_millis(20),

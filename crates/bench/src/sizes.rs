@@ -55,7 +55,7 @@ pub struct SizesBench {
     /// Path of the `sqlrep` binary that runs the nodes and the `backup` and `load` commands.
     pub program: PathBuf,
     /// An empty directory on the disk under test, with free space of about twelve times `mib`.
-    pub folder: PathBuf,
+    pub work_directory: PathBuf,
     /// The source of time, randomness and threads.
     pub env: Env,
     /// The replication mode.
@@ -99,7 +99,7 @@ struct Figures {
 ///
 /// Fails if a node, the disk or a transfer fails.
 pub fn sizes(bench: &SizesBench) -> Result<Report, BenchError> {
-    let file = bench.folder.join("original.db");
+    let file = bench.work_directory.join("original.db");
     generate(&file, bench.mib)?;
     runtime()?.block_on(run_benchmark(bench, &file))
 }
@@ -119,7 +119,7 @@ fn generate(file: &Path, mib: u64) -> Result<(), BenchError> {
 async fn run_benchmark(bench: &SizesBench, file: &Path) -> Result<Report, BenchError> {
     let cluster = Cluster {
         program: bench.program.clone(),
-        folder: bench.folder.clone(),
+        work_directory: bench.work_directory.clone(),
         mode: bench.mode,
         size: NODES,
         sync_floor: None,
@@ -161,7 +161,7 @@ async fn round(
     file: &Path,
     figures: &mut Figures,
 ) -> Result<(), BenchError> {
-    let copy = bench.folder.join("copy.db");
+    let copy = bench.work_directory.join("copy.db");
     let clock = &bench.env.clock;
     let (began, bytes) = (clock.now(), size(file)?);
     let (from, to) = (file.to_owned(), copy.clone());
@@ -229,7 +229,7 @@ async fn measure_new_replica(
     figures: &mut Figures,
 ) -> Result<(), BenchError> {
     let clock = &bench.env.clock;
-    let copy = bench.folder.join("sent.db");
+    let copy = bench.work_directory.join("sent.db");
     let began = clock.now();
     copy_through_socket(file, &copy)
         .await
@@ -268,14 +268,14 @@ async fn copy_through_socket(from: &Path, to: &Path) -> std::io::Result<()> {
 
 /// A probe that measures the sync latency of a small file.
 struct SyncProbe {
-    folder: PathBuf,
+    work_directory: PathBuf,
     clock: Arc<dyn Clock>,
 }
 
 impl SyncProbe {
     fn of(bench: &SizesBench) -> Self {
         Self {
-            folder: bench.folder.clone(),
+            work_directory: bench.work_directory.clone(),
             clock: bench.env.clock.clone(),
         }
     }
@@ -283,7 +283,7 @@ impl SyncProbe {
     /// Writes and syncs a small file until `is_over` returns true. Returns the maximum latency in
     /// milliseconds.
     fn longest_sync(&self, is_over: impl Fn() -> bool) -> Result<f64, BenchError> {
-        let file = RealDisk::open(&self.folder)?.open("probe", OpenMode::Create)?;
+        let file = RealDisk::open(&self.work_directory)?.open("probe", OpenMode::Create)?;
         let mut longest = Duration::ZERO;
         while !is_over() {
             let began = self.clock.now();
@@ -324,7 +324,7 @@ async fn run(
         true => Ok(()),
         false => {
             let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
-            Err(BenchError::Answer(format!("sqlrep {command}: {stderr}")))
+            Err(BenchError::Response(format!("sqlrep {command}: {stderr}")))
         }
     }
 }

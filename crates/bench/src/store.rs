@@ -31,7 +31,7 @@ pub struct StoreBench {
     /// An empty directory on the disk under test.
     pub disk: Arc<dyn Disk>,
     /// The path of the same directory, for plain SQLite.
-    pub folder: PathBuf,
+    pub work_directory: PathBuf,
     /// The source of time and threads.
     pub env: Env,
     /// Number of rounds.
@@ -45,10 +45,10 @@ pub struct StoreBench {
 impl StoreBench {
     /// Creates the default configuration: nine rounds with one-second slices.
     #[must_use]
-    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf, env: Env) -> Self {
+    pub fn new(disk: Arc<dyn Disk>, work_directory: PathBuf, env: Env) -> Self {
         Self {
             disk,
-            folder,
+            work_directory,
             env,
             rounds: 9,
             slice: Duration::from_secs(1),
@@ -139,7 +139,7 @@ fn filled(
     name: &str,
     synchronous: &str,
 ) -> Result<rusqlite::Connection, BenchError> {
-    let sqlite = plain::create(&bench.folder.join(name), synchronous)?;
+    let sqlite = plain::create(&bench.work_directory.join(name), synchronous)?;
     sqlite.execute_batch(&plain::fill())?;
     Ok(sqlite)
 }
@@ -153,8 +153,8 @@ struct Stored {
 
 impl Stored {
     fn new(bench: &StoreBench) -> Result<Self, BenchError> {
-        for folder in ["db", "tmp"] {
-            bench.disk.create_dir(folder)?;
+        for work_directory in ["db", "tmp"] {
+            bench.disk.create_dir(work_directory)?;
         }
         let store = Store::open(Options::new(bench.disk.clone()))?;
         let kind = Kind::Writer {
@@ -217,12 +217,12 @@ mod tests {
     #[test]
     #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_rows_with_durability() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = Arc::new(RealDisk::open(folder.path()).unwrap());
+        let work_directory = tempfile::tempdir().unwrap();
+        let disk = Arc::new(RealDisk::open(work_directory.path()).unwrap());
         let bench = StoreBench {
             rounds: 3,
             slice: Duration::from_millis(20),
-            ..StoreBench::new(disk, folder.path().to_owned(), Env::real())
+            ..StoreBench::new(disk, work_directory.path().to_owned(), Env::real())
         };
         let report = crate::error::until_steady(|| store(&bench));
         assert_eq!(report.rounds + report.left_out.len(), 3);

@@ -18,7 +18,7 @@ pub enum Exit {
     /// A flag, an environment variable or the configuration file is invalid.
     Usage,
     /// The data directory is in use, or belongs to another cluster, mode, node or format.
-    DirectoryRefused,
+    DirectoryRejected,
     /// An address to listen on is in use or doesn't belong to this host.
     AddressInUse,
     /// A write or fsync failed.
@@ -35,7 +35,7 @@ impl Exit {
         Self::Ok,
         Self::Failed,
         Self::Usage,
-        Self::DirectoryRefused,
+        Self::DirectoryRejected,
         Self::AddressInUse,
         Self::Disk,
         Self::Corrupt,
@@ -49,7 +49,7 @@ impl Exit {
             Self::Ok => 0,
             Self::Failed => 1,
             Self::Usage => 2,
-            Self::DirectoryRefused => 3,
+            Self::DirectoryRejected => 3,
             Self::AddressInUse => 4,
             Self::Disk => 5,
             Self::Corrupt => 6,
@@ -64,7 +64,7 @@ impl Exit {
             Self::Ok => "success, or shut down on request",
             Self::Failed => "runtime error",
             Self::Usage => "invalid flag, environment variable or configuration file",
-            Self::DirectoryRefused => "data directory rejected",
+            Self::DirectoryRejected => "data directory rejected",
             Self::AddressInUse => "failed to listen on an address",
             Self::Disk => "write or fsync failed",
             Self::Corrupt => "corruption found",
@@ -107,7 +107,7 @@ mod tests {
     fn systemd_restarts_a_node_only_if_that_can_help() {
         let lasting = [
             Exit::Usage,
-            Exit::DirectoryRefused,
+            Exit::DirectoryRejected,
             Exit::Disk,
             Exit::Corrupt,
         ];

@@ -108,7 +108,7 @@ impl ConnectionError {
     #[must_use]
     pub const fn is_locked(&self) -> bool {
         match self {
-            Self::Write(error) | Self::Session(SessionError::Ended(End::Refused(error))) => {
+            Self::Write(error) | Self::Session(SessionError::Ended(End::Rejected(error))) => {
                 is_lock_failure(error)
             }
             Self::Session(SessionError::Outdated) => true,

@@ -31,7 +31,7 @@ pub enum MemberError {
     },
     /// The request was rejected and had no effect.
     #[error("{what}")]
-    Refused {
+    Rejected {
         /// The reason for the rejection, and how to resolve it.
         what: String,
     },
@@ -80,7 +80,7 @@ impl MemberError {
             Self::Machine(error) => error.retry,
             Self::Settings { .. }
             | Self::Stored { .. }
-            | Self::Refused { .. }
+            | Self::Rejected { .. }
             | Self::Disagrees { .. }
             | Self::Stopped { .. } => Retry::Useless,
         }

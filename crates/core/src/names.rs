@@ -181,8 +181,8 @@ mod tests {
             (&long, "of 241 bytes"),
             (&umlauts, "of 246 bytes"),
         ] {
-            let refused = NodeId::named(text).unwrap_err().to_string();
-            assert!(refused.contains(expected), "{refused}");
+            let rejected = NodeId::named(text).unwrap_err().to_string();
+            assert!(rejected.contains(expected), "{rejected}");
             let odd = peer(&format!("{}@b:22", escape(text)));
             let read: Peer = codec::decode(&codec::encode(&odd)).unwrap();
             assert_eq!(read, odd);

@@ -149,7 +149,7 @@ fn session_error_code(error: &SessionError) -> u64 {
     match error {
         SessionError::Ended(End::LeaderChanged | End::NodeStopped)
         | SessionError::Unreachable(_) => code::NOT_LEADER,
-        SessionError::Ended(End::Refused(error)) => write_error_code(error),
+        SessionError::Ended(End::Rejected(error)) => write_error_code(error),
         SessionError::Ended(End::Unknown(_)) => code::LEADERSHIP_LOST,
         SessionError::Ended(End::Committed(_)) => code::ERROR,
         SessionError::ReadOnly => code::READ_ONLY,
@@ -181,7 +181,7 @@ mod tests {
             (SessionError::Ended(End::LeaderChanged).into(), 10_250),
             (SessionError::Ended(End::Unknown(cause())).into(), 10_506),
             (
-                SessionError::Ended(End::Refused(WriteError::Conflict)).into(),
+                SessionError::Ended(End::Rejected(WriteError::Conflict)).into(),
                 517,
             ),
             (ReadError::NotLeader { leader: None }.into(), 10_250),

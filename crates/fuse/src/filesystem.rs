@@ -55,7 +55,7 @@ macro_rules! note {
 }
 
 /// Completes a reply with `$ok`, or with the error.
-macro_rules! answer {
+macro_rules! respond {
     ($reply:ident, $value:pat => $ok:expr) => {
         move |result: Result<_, Errno>| match result {
             Ok($value) => $ok,
@@ -204,7 +204,7 @@ impl Filesystem for ViewFilesystem {
             Ok(node) => {
                 let (ino, lifetime) = (node.inode(), lifetime(node));
                 let entry = move |found| FileAttr { ino, ..found };
-                let done = answer!(reply, it => reply.entry(&lifetime, &entry(it), Generation(0)));
+                let done = respond!(reply, it => reply.entry(&lifetime, &entry(it), Generation(0)));
                 self.describe(request, node, done);
             }
             Err(errno) => reply.error(errno),
@@ -217,7 +217,7 @@ impl Filesystem for ViewFilesystem {
         self.describe(
             request,
             node,
-            answer!(reply, it => reply.attr(&lifetime(node), &it)),
+            respond!(reply, it => reply.attr(&lifetime(node), &it)),
         );
     }
 
@@ -238,7 +238,7 @@ impl Filesystem for ViewFilesystem {
         };
         let truncate = move |view: &mut View, kind| view.truncate(kind, size);
         let found = move || access.attributes(node, size, SystemTime::now());
-        let done = answer!(reply, () => reply.attr(&lifetime(node), &found()));
+        let done = respond!(reply, () => reply.attr(&lifetime(node), &found()));
         self.with_view(node, truncate, done);
     }
 
@@ -273,7 +273,7 @@ impl Filesystem for ViewFilesystem {
         let node = Node::of(inode);
         note!("open", node);
         let (handle, access) = self.handle(node);
-        let done = answer!(reply, () => reply.opened(handle, access));
+        let done = respond!(reply, () => reply.opened(handle, access));
         match node {
             Node::File(view, Kind::Database) => {
                 self.open_database(view, request.pid(), flags, done)
@@ -310,13 +310,13 @@ impl Filesystem for ViewFilesystem {
         let (handle, flags) = self.handle(node);
         let (lifetime, zero) = (lifetime(node), Generation(0));
         let found = self.access.attributes(node, 0, SystemTime::now());
-        let done = answer!(reply, () => reply.created(&lifetime, &found, zero, handle, flags));
+        let done = respond!(reply, () => reply.created(&lifetime, &found, zero, handle, flags));
         self.with_view(node, |view, kind| view.set_exists(kind, true), done);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         note!("unlink", name);
-        let done = answer!(reply, () => reply.ok());
+        let done = respond!(reply, () => reply.ok());
         match self.resolve(parent, name) {
             Ok(node) => self.with_view(node, |view, kind| view.set_exists(kind, false), done),
             Err(errno) => done(Err(errno)),
@@ -365,7 +365,7 @@ impl Filesystem for ViewFilesystem {
     ) {
         let (node, length) = (Node::of(inode), data.len());
         note!("write", node, offset, length);
-        let done = answer!(reply, () => reply.written(length.try_into().unwrap_or(u32::MAX)));
+        let done = respond!(reply, () => reply.written(length.try_into().unwrap_or(u32::MAX)));
         if let Node::File(view, Kind::Index) = node {
             // The kernel may write the index back after its view has been closed.
             let written = (self.views.get(view)).map_or(Ok(()), |it| it.index.write(offset, data));
@@ -390,7 +390,7 @@ impl Filesystem for ViewFilesystem {
                     view.abandon();
                     Ok(())
                 };
-                self.with_view(node, abandon, answer!(reply, () => reply.ok()));
+                self.with_view(node, abandon, respond!(reply, () => reply.ok()));
             }
             _ => reply.ok(),
         }
@@ -434,7 +434,7 @@ impl Filesystem for ViewFilesystem {
                 LockType::Unlock
             })
         };
-        let done = answer!(reply, found => reply.locked(start, end, found, 0));
+        let done = respond!(reply, found => reply.locked(start, end, found, 0));
         self.with_view(Node::of(inode), find, done);
     }
 
@@ -473,6 +473,6 @@ impl Filesystem for ViewFilesystem {
             (Node::File(_, Kind::Index), Lock::Shared) => Waits::Often,
             _ => Waits::Rarely,
         };
-        self.dispatch(waits, node, change, answer!(reply, () => reply.ok()));
+        self.dispatch(waits, node, change, respond!(reply, () => reply.ok()));
     }
 }

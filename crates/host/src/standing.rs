@@ -28,7 +28,7 @@ pub(crate) async fn enter_and_watch<M: StateMachine>(
         reason = rivals.stop_when_superseded() => reason,
         never = watch_removal(&rivals.member, stored, &standing) => match never {},
     };
-    standing.send_replace(Some(Err(MemberError::Refused { what })));
+    standing.send_replace(Some(Err(MemberError::Rejected { what })));
 }
 
 async fn watch_removal<M: StateMachine>(
@@ -51,7 +51,7 @@ fn check_not_removed<M: StateMachine>(member: &Member<M>) -> Result<(), MemberEr
         return Ok(());
     }
     let what = "this node was removed from its cluster; to add it again, empty its directory";
-    Err(MemberError::Refused { what: what.into() })
+    Err(MemberError::Rejected { what: what.into() })
 }
 
 pub(crate) async fn store_cluster_id(

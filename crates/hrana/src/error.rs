@@ -187,7 +187,7 @@ fn write_error_code(error: &WriteError) -> Code {
 fn session_error_code(error: &SessionError) -> Code {
     match error {
         SessionError::Ended(End::Idle | End::Total) => Code::Word("TRANSACTION_TIMEOUT"),
-        SessionError::Ended(End::Refused(error)) => write_error_code(error),
+        SessionError::Ended(End::Rejected(error)) => write_error_code(error),
         SessionError::Ended(End::Unknown(_)) => Code::Word("OUTCOME_UNKNOWN"),
         SessionError::Ended(End::Committed(_)) => Code::Word("TRANSACTION_COMMITTED"),
         SessionError::ReplyNotKept => Code::Word("REPLY_NOT_KEPT"),
@@ -248,7 +248,7 @@ mod tests {
                 None,
             ),
             (
-                SessionError::Ended(End::Refused(WriteError::Conflict)).into(),
+                SessionError::Ended(End::Rejected(WriteError::Conflict)).into(),
                 "SQLITE_BUSY",
                 Some("SQLITE_BUSY_SNAPSHOT"),
             ),

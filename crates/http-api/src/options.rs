@@ -38,7 +38,7 @@ pub struct Options {
     /// Maximum total size of the responses larger than 64 KiB that clients haven't read yet. A
     /// query whose response doesn't fit gets 429. Default: 192 MiB, which fits a few maximum-size
     /// responses.
-    pub answers_bytes_max: usize,
+    pub responses_bytes_max: usize,
     /// Maximum combined size of request bodies and responses. Default: 192 MiB.
     pub traffic_bytes_max: usize,
     /// Maximum combined number of statements and parameters in one request. They take more memory
@@ -84,7 +84,7 @@ impl Default for Options {
             queue: QueueOptions::default(),
             body_bytes_max: 192 << 20,
             bodies_bytes_max: 192 << 20,
-            answers_bytes_max: 192 << 20,
+            responses_bytes_max: 192 << 20,
             traffic_bytes_max: 192 << 20,
             items_max: 4 << 20,
             connections_max: 4096,

@@ -79,7 +79,7 @@ impl Router {
                 MemoryBudget::inside(&traffic, api.options.bodies_bytes_max),
                 api.options.caller.bodies_bytes_max.is_some(),
             ),
-            responses: MemoryBudget::inside(&traffic, api.options.answers_bytes_max),
+            responses: MemoryBudget::inside(&traffic, api.options.responses_bytes_max),
             api,
             local_addr,
         }

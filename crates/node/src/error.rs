@@ -13,7 +13,7 @@ use std::io;
 pub enum NodeError {
     /// The options contradict each other or the contents of the data directory.
     #[error("{what}")]
-    Refused {
+    Rejected {
         /// The problem and how to fix it.
         what: String,
     },
@@ -82,7 +82,7 @@ impl NodeError {
             Self::Member(error) => error.retry(),
             Self::Transport(error) => error.retry(),
             Self::Listen { .. } => Retry::Safe,
-            Self::Refused { .. }
+            Self::Rejected { .. }
             | Self::Denied { .. }
             | Self::Database { .. }
             | Self::Log { .. }
@@ -144,8 +144,8 @@ impl NodeError {
         }
     }
 
-    pub(crate) fn refused(what: impl Into<String>) -> Self {
-        Self::Refused { what: what.into() }
+    pub(crate) fn rejected(what: impl Into<String>) -> Self {
+        Self::Rejected { what: what.into() }
     }
 }
 
@@ -159,7 +159,7 @@ impl From<HostError> for NodeError {
             HostError::Log(source) => Self::Log { source },
             HostError::State(source) => Self::Database { source },
             HostError::Member(error) => Self::Member(error),
-            other => Self::refused(other.to_string()),
+            other => Self::rejected(other.to_string()),
         }
     }
 }

@@ -48,7 +48,7 @@ impl FromStr for Mode {
         match text {
             "statement" => Ok(Self::Statement),
             "page" => Ok(Self::Page),
-            other => Err(NodeError::refused(format!(
+            other => Err(NodeError::rejected(format!(
                 "invalid mode {other:?}: expected statement or page"
             ))),
         }
@@ -341,7 +341,7 @@ pub struct NodeOptions {
     pub allow_unauthenticated: bool,
     /// Authorizes joining nodes and supplies this node's own credentials. With the default, `None`,
     /// any node that can reach the Raft port may join.
-    pub door: Option<Arc<dyn JoinAuthorizer>>,
+    pub join_authorizer: Option<Arc<dyn JoinAuthorizer>>,
     /// The path of an ordinary SQLite file that follows this node's applied state, for other
     /// applications to read. Defaults to `None`.
     pub mirror: Option<PathBuf>,
@@ -357,7 +357,7 @@ pub struct NodeOptions {
     /// `None`.
     pub clock: Option<Arc<dyn Clock>>,
     /// A replacement for the host's disk, network and clock. Defaults to `None`.
-    pub surroundings: Option<Platform>,
+    pub platform: Option<Platform>,
     /// A replacement for TCP. It is ignored if `surroundings` is set.
     #[doc(hidden)]
     pub sockets: Option<OwnSockets>,
@@ -437,13 +437,13 @@ impl NodeOptions {
             sync_floor: None,
             tls: None,
             allow_unauthenticated: false,
-            door: None,
+            join_authorizer: None,
             mirror: None,
             named_mirrors: Vec::new(),
             backup: None,
             backup_takeover: Vec::new(),
             clock: None,
-            surroundings: None,
+            platform: None,
             sockets: None,
             scratch_directory: None,
         }
@@ -460,7 +460,7 @@ impl NodeOptions {
     #[doc(hidden)]
     #[must_use]
     pub fn raft_port(&self) -> Option<Port> {
-        let is_tcp = self.surroundings.is_none() && self.sockets.is_none();
+        let is_tcp = self.platform.is_none() && self.sockets.is_none();
         is_tcp.then(|| Port {
             name: Port::RAFT,
             address: self.raft_address.clone(),
@@ -505,7 +505,7 @@ impl NodeOptions {
     /// Returns whether a cluster could know this node's address from an earlier run and contact it
     /// there.
     fn can_be_called(&self) -> bool {
-        let network = self.surroundings.as_ref().map(|own| &own.network);
+        let network = self.platform.as_ref().map(|own| &own.network);
         let address = self.raft_advertised.as_ref().unwrap_or(&self.raft_address);
         !matches!(network, Some(Net::Links(_))) && !address.ends_with(":0")
     }
@@ -524,14 +524,14 @@ impl NodeOptions {
     /// Checks that the registered SQL functions and extensions are supported in `mode`.
     pub(crate) fn check_functions(&self, mode: Mode) -> Result<(), NodeError> {
         if mode == Mode::Statement && !self.extensions.is_empty() {
-            return Err(NodeError::refused(
+            return Err(NodeError::rejected(
                 "--extensions-path requires page mode, but this node's cluster uses statement \
                  mode: every node executes each write, and sqlrep cannot verify that an extension \
                  gives the same result on all of them",
             ));
         }
         match self.functions.first() {
-            Some(name) if mode == Mode::Statement => Err(NodeError::refused(format!(
+            Some(name) if mode == Mode::Statement => Err(NodeError::rejected(format!(
                 "the function {name} can't be registered in statement mode: every node executes \
                  each write, and sqlrep cannot verify that the function returns the same result \
                  on all of them; use page mode, where only the leader executes writes"
@@ -547,11 +547,11 @@ impl NodeOptions {
     /// Returns a message that describes the problem and how to fix it.
     pub fn check(&self) -> Result<(), NodeError> {
         let functions = self.functions.check();
-        functions.map_err(|failure| NodeError::refused(failure.to_string()))?;
+        functions.map_err(|failure| NodeError::rejected(failure.to_string()))?;
         self.mode
             .map_or(Ok(()), |mode| self.check_functions(mode))?;
         if self.extensions.contains(&PathBuf::new()) {
-            return Err(NodeError::refused(
+            return Err(NodeError::rejected(
                 "--extensions-path contains an empty path; remove it, or the extra comma",
             ));
         }
@@ -559,17 +559,17 @@ impl NodeOptions {
             text.len() <= 64 && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
         };
         if let Some(origin) = self.origin.as_ref().filter(|origin| !is_label(origin)) {
-            return Err(NodeError::refused(format!(
+            return Err(NodeError::rejected(format!(
                 "invalid origin {origin:?}: expected up to 64 ASCII letters and digits"
             )));
         }
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.join.iter().find(|address| !seen.insert(*address)) {
-            return Err(NodeError::refused(format!(
+            return Err(NodeError::rejected(format!(
                 "{twice} appears twice in --join; list each node once"
             )));
         }
-        self.check_bootstrap().map_err(NodeError::refused)
+        self.check_bootstrap().map_err(NodeError::rejected)
     }
 
     fn check_bootstrap(&self) -> Result<(), String> {

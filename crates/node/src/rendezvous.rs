@@ -77,7 +77,7 @@ pub(crate) fn release(options: &NodeOptions) -> String {
 pub(crate) async fn bind(
     options: &NodeOptions,
 ) -> Result<(Arc<dyn Sockets>, Box<dyn Listener>), NodeError> {
-    let network = options.surroundings.as_ref().map(|own| &own.network);
+    let network = options.platform.as_ref().map(|own| &own.network);
     let sockets = match (network, &options.sockets) {
         (Some(Net::Sockets(sockets)), _) | (None, Some(OwnSockets(sockets))) => sockets.clone(),
         _ => system_sockets(&Options::default()),

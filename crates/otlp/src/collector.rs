@@ -111,7 +111,7 @@ async fn send(
         .map_err(|status| status_error(&status))?
         .into_inner();
     match response.partial_success {
-        Some(part) if part.rejected_data_points > 0 => Err(OtlpError::Refused(part.error_message)),
+        Some(part) if part.rejected_data_points > 0 => Err(OtlpError::Rejected(part.error_message)),
         _ => Ok(()),
     }
 }
@@ -139,5 +139,5 @@ fn status_error(status: &Status) -> OtlpError {
         text = format!("{text}: {cause}");
         error = cause.source();
     }
-    OtlpError::Refused(text)
+    OtlpError::Rejected(text)
 }

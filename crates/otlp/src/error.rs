@@ -17,7 +17,7 @@ pub enum OtlpError {
     },
     /// The collector is unreachable, or rejected the metrics.
     #[error("failed to export metrics to the OpenTelemetry collector: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl OtlpError {
@@ -26,7 +26,7 @@ impl OtlpError {
     pub const fn retry(&self) -> Retry {
         match self {
             Self::Address { .. } => Retry::Useless,
-            Self::Refused(_) => Retry::Safe,
+            Self::Rejected(_) => Retry::Safe,
         }
     }
 }

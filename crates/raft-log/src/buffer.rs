@@ -225,7 +225,7 @@ impl LogBuffer {
         };
         let ready = self.files.get(&segment).map_or(0, |ready| ready.bytes);
         if let Some(full) = self.full.clone().filter(|_| ready < needed) {
-            self.stats.refused_full += 1;
+            self.stats.rejected_full += 1;
             return Err(Rejected { done, error: full });
         }
         (self.segment, self.offset) = (segment, HEADER_BYTES);

@@ -26,5 +26,5 @@ pub struct Stats {
     /// Number of segments deleted.
     pub segments_removed: u64,
     /// Number of operations rejected because the disk was full.
-    pub refused_full: u64,
+    pub rejected_full: u64,
 }

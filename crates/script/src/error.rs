@@ -106,7 +106,7 @@ pub enum ScriptError {
     },
     /// A statement isn't allowed in a script.
     #[error("line {line}: {statement}: {reason}")]
-    Refused {
+    Rejected {
         /// The line on which the statement begins.
         line: u64,
         /// The first words of the statement.
@@ -210,7 +210,7 @@ impl ScriptError {
             | Self::Open { line, .. }
             | Self::TextAfterQuote { line }
             | Self::DotCommand { line, .. }
-            | Self::Refused { line, .. }
+            | Self::Rejected { line, .. }
             | Self::Statement { line, .. }
             | Self::Unfinished { line }
             | Self::Columns { line, .. }

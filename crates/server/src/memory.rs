@@ -70,7 +70,7 @@ impl MemoryLimit {
     pub(crate) fn apply_to_http(self, options: &mut Options) {
         options.traffic_bytes_max = self.share_usize(10);
         options.bodies_bytes_max = self.share_usize(10);
-        options.answers_bytes_max = self.share_usize(10);
+        options.responses_bytes_max = self.share_usize(10);
         options.body_bytes_max = self.share_usize(1);
     }
 

@@ -388,10 +388,10 @@ async fn start_node(
     if node.clock.is_none() {
         node.clock = Some(Arc::new(crate::timerfd_clock::TimerfdClock::start()));
     }
-    if let (None, Some(users)) = (&node.door, &options.http.users) {
+    if let (None, Some(users)) = (&node.join_authorizer, &options.http.users) {
         let (join_as, trusts_peers) = (options.join_as.as_deref(), node.authenticates_peers());
         let authorizer = UserJoinAuthorizer::new(users.clone(), join_as, trusts_peers)?;
-        node.door = Some(Arc::new(authorizer));
+        node.join_authorizer = Some(Arc::new(authorizer));
     }
     if let Some(import) = import {
         import.delay_joins(&mut node);

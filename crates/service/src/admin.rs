@@ -214,7 +214,7 @@ pub enum AdminError {
     Timeout(Duration),
     /// The operation was rejected for the given reason.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl AdminError {
@@ -224,7 +224,7 @@ impl AdminError {
         match self {
             Self::NoLeader => Retry::Safe,
             Self::Timeout(_) => Retry::Ambiguous,
-            Self::UnknownNode(_) | Self::AlreadyLeader | Self::Refused(_) => Retry::Useless,
+            Self::UnknownNode(_) | Self::AlreadyLeader | Self::Rejected(_) => Retry::Useless,
         }
     }
 }
@@ -320,7 +320,7 @@ pub trait Admin: Send + Sync {
         wait_max: Duration,
     ) -> Result<(), AdminError> {
         let _ = (node, votes, wait_max);
-        Err(AdminError::Refused(
+        Err(AdminError::Rejected(
             "this node does not support promoting or demoting members".to_owned(),
         ))
     }
@@ -344,7 +344,7 @@ pub trait Admin: Send + Sync {
         wait_max: Duration,
     ) -> Result<BTreeMap<String, String>, AdminError> {
         let _ = (values, wait_max);
-        Err(AdminError::Refused(
+        Err(AdminError::Rejected(
             "this node does not support changing settings".to_owned(),
         ))
     }
@@ -356,7 +356,7 @@ pub trait Admin: Send + Sync {
     ///
     /// See [`AdminError`].
     async fn checkpoint(&self) -> Result<bool, AdminError> {
-        Err(AdminError::Refused(
+        Err(AdminError::Rejected(
             "this node does not support checkpoints".to_owned(),
         ))
     }
@@ -389,7 +389,7 @@ pub trait Admin: Send + Sync {
     /// Fails if there is no continuous backup, or if the entry is not backed up within `wait_max`.
     async fn backed_up(&self, index: LogIndex, wait_max: Duration) -> Result<(), AdminError> {
         let _ = (index, wait_max);
-        Err(AdminError::Refused(NO_BACKUP.to_owned()))
+        Err(AdminError::Rejected(NO_BACKUP.to_owned()))
     }
 
     /// Returns a consistent copy of the committed database as a file.

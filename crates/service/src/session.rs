@@ -150,7 +150,7 @@ pub enum End {
     /// The session's node could not continue the transaction, for the given reason.
     Failed(String),
     /// The COMMIT was rejected and definitely had no effect.
-    Refused(WriteError),
+    Rejected(WriteError),
     /// The COMMIT may have taken effect, or may still do so.
     Unknown(String),
 }
@@ -168,7 +168,7 @@ impl End {
             Self::NodeStopped => "node_stopped",
             Self::Statement => "statement",
             Self::Failed(_) => "failed",
-            Self::Refused(_) => "refused",
+            Self::Rejected(_) => "refused",
             Self::Unknown(_) => "unknown",
         }
     }
@@ -210,7 +210,7 @@ impl fmt::Display for End {
             Self::NodeStopped => f.write_str("rolled back: its node stopped"),
             Self::Statement => f.write_str("rolled back by one of its statements"),
             Self::Failed(what) => write!(f, "rolled back: {what}"),
-            Self::Refused(error) => write!(f, "not committed: {error}"),
+            Self::Rejected(error) => write!(f, "not committed: {error}"),
             Self::Unknown(cause) => write!(f, "the outcome of its COMMIT is unknown: {cause}"),
         }
     }
@@ -568,7 +568,7 @@ mod tests {
             End::NodeStopped,
             End::Statement,
             End::Failed(String::new()),
-            End::Refused(WriteError::Conflict),
+            End::Rejected(WriteError::Conflict),
             End::Unknown(String::new()),
         ];
         assert_eq!(ends.each_ref().map(End::word), End::WORDS);

@@ -373,7 +373,7 @@ impl Machine {
         let scratch = self.scratch.join(boot.to_string());
         let disk = ScratchDisk::new(&self.world, disk, &scratch);
         options.scratch_directory = Some(scratch);
-        options.surroundings = Some(Platform {
+        options.platform = Some(Platform {
             disk: Arc::new(disk) as Arc<dyn Disk>,
             network: Net::Sockets(sockets),
             env: self.env(boot, sampler),

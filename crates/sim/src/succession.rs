@@ -229,7 +229,7 @@ impl Scenario {
             levels: Levels::default(),
             prove: None,
         });
-        options.surroundings = Some(Platform {
+        options.platform = Some(Platform {
             disk: Arc::new(ScratchDisk::new(
                 &self.world,
                 disks[position].clone(),

@@ -4,7 +4,7 @@
 use crate::guard::Guard;
 use crate::{SqlError, SqlFailure};
 use rusqlite::ffi;
-use sqlrep_vfs::{Connection, Refusal};
+use sqlrep_vfs::{Connection, Rejection};
 
 /// The reason why a statement or request ended early.
 #[derive(Debug)]
@@ -61,14 +61,14 @@ pub(crate) fn classify(connection: &Connection, guard: &Guard, error: rusqlite::
     if let Some(reason) = guard.take_denial() {
         return reject(ffi::SQLITE_AUTH, reason);
     }
-    match connection.take_refusal() {
-        Some(Refusal::TooLarge { pages_max, .. }) => {
+    match connection.take_rejection() {
+        Some(Rejection::TooLarge { pages_max, .. }) => {
             return reject(ffi::SQLITE_FULL, too_large(pages_max));
         }
-        Some(refusal @ Refusal::DatabaseFull { .. }) => {
-            return reject(ffi::SQLITE_FULL, refusal.to_string());
+        Some(rejection @ Rejection::DatabaseFull { .. }) => {
+            return reject(ffi::SQLITE_FULL, rejection.to_string());
         }
-        Some(refusal) => return SqlFailure::Commit { refusal }.into(),
+        Some(rejection) => return SqlFailure::Commit { rejection }.into(),
         None => {}
     }
     let (code, message) = code_and_message(error);

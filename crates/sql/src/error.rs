@@ -2,7 +2,7 @@
 
 use sqlrep_env::Retry;
 use sqlrep_store::StoreError;
-use sqlrep_vfs::{Refusal, VfsError};
+use sqlrep_vfs::{Rejection, VfsError};
 
 /// A failure that prevented this node from executing a request. SQL errors are reported as an
 /// [`Outcome`](crate::Outcome) instead.
@@ -60,10 +60,10 @@ pub enum SqlFailure {
         source: StoreError,
     },
     /// The VFS rejected a commit for a reason specific to this node.
-    #[error("commit rejected: {refusal}")]
+    #[error("commit rejected: {rejection}")]
     Commit {
         /// The reason for the rejection.
-        refusal: Refusal,
+        rejection: Rejection,
     },
     /// An SQLite callback panicked. The connection is unusable.
     #[error("an SQLite callback panicked: {message}")]

@@ -16,8 +16,8 @@ impl Sockets for UnixSockets {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         let path = self.0.join(address);
         // The file of a socket outlives its process.
-        let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-        if UnixStream::connect(&path).await.is_err_and(is_refused) {
+        let is_rejected = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+        if UnixStream::connect(&path).await.is_err_and(is_rejected) {
             std::fs::remove_file(&path)?;
         }
         Ok(Box::new(Accepting(UnixListener::bind(path)?)))

@@ -103,7 +103,7 @@ impl Error {
             },
             Write(WriteError::ReplyNotKept { .. }) => Self::ResultLost,
             Write(WriteError::DiskFull | WriteError::Failed { .. }) => Self::Rejected(message),
-            Session(Ended(End::Refused(error))) => Self::from_connection(Write(error)),
+            Session(Ended(End::Rejected(error))) => Self::from_connection(Write(error)),
             Session(Ended(End::Idle)) => rolled_back("it ran no statement for 10 seconds"),
             Session(Ended(End::Total)) => rolled_back("it took more than 5 minutes"),
             Session(Ended(End::Statement | End::RolledBack)) => rolled_back("a statement failed"),

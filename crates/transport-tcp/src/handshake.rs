@@ -30,7 +30,7 @@ pub(crate) enum Failure {
     #[error(transparent)]
     Hello(#[from] HelloError),
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error("this node connected to itself")]
     Itself,
     #[error("{0}")]
@@ -126,7 +126,7 @@ impl Failure {
                     message: connect_error_message(address, &message),
                 };
             }
-            Self::Refused(message) => message,
+            Self::Rejected(message) => message,
             Self::Foreign(foreign) => {
                 let advice = foreign.advice();
                 format!("node {} connected to an address that {advice}", us.node)
@@ -145,7 +145,7 @@ impl Failure {
     /// Reclassifies a rejection as `OtherCluster` if the two nodes belong to different clusters.
     fn between(self, us: &NodeInfo, other: &NodeInfo) -> Self {
         match self {
-            Self::Refused(message) if validate::differ(us.cluster, other.cluster) => {
+            Self::Rejected(message) if validate::differ(us.cluster, other.cluster) => {
                 Self::OtherCluster(message)
             }
             other => other,
@@ -190,7 +190,7 @@ pub(crate) async fn accept_handshake(
         // The caller needs only the header of this response to report the version mismatch.
         write(
             writing,
-            &response_with(us, Decision::Refused(String::new())),
+            &response_with(us, Decision::Rejected(String::new())),
         )
         .await?;
     }
@@ -213,7 +213,7 @@ fn response_with(us: &NodeInfo, decision: Decision) -> HelloResponse {
 fn accepted(decision: Decision) -> Result<(), Failure> {
     match decision {
         Decision::Accepted => Ok(()),
-        Decision::Refused(message) => Err(Failure::Refused(hello::sanitize(&message))),
+        Decision::Rejected(message) => Err(Failure::Rejected(hello::sanitize(&message))),
         Decision::Busy(message) => Err(Failure::Busy(hello::sanitize(&message))),
     }
 }

@@ -66,7 +66,7 @@ pub(crate) enum Decision {
     /// The nodes are compatible.
     Accepted,
     /// The nodes are incompatible, for the given reason.
-    Refused(String),
+    Rejected(String),
     /// The node can't accept another link at the moment.
     Busy(String),
 }
@@ -111,7 +111,7 @@ impl Decision {
     pub(crate) fn of(result: Result<(), String>) -> Self {
         match result {
             Ok(()) => Self::Accepted,
-            Err(message) => Self::Refused(sanitize(&message)),
+            Err(message) => Self::Rejected(sanitize(&message)),
         }
     }
 }
@@ -217,7 +217,7 @@ pub(crate) mod tests {
         }
         for decision in [
             Decision::Accepted,
-            Decision::Refused("no".to_owned()),
+            Decision::Rejected("no".to_owned()),
             Decision::Busy("later".to_owned()),
         ] {
             let response = HelloResponse {
@@ -250,7 +250,7 @@ pub(crate) mod tests {
         let decision = |decision: Decision| body(&encode(&decision)).to_vec();
         assert_eq!(decision(Decision::Accepted), [1, 0]);
         assert_eq!(
-            decision(Decision::Refused("no".to_owned())),
+            decision(Decision::Rejected("no".to_owned())),
             *b"\x01\x01\x02no"
         );
         assert_eq!(

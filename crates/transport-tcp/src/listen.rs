@@ -72,7 +72,7 @@ async fn handle_connection(
         // This is expected when a DNS name that is used to find peers also resolves to this node.
         Err(Failure::Itself) => tracing::debug!(%from, "this node connected to itself"),
         Err(failure) => {
-            shared.count_refusal();
+            shared.count_rejection();
             tracing::warn!(%from, %failure, "rejected a connection to the Raft port");
         }
     }

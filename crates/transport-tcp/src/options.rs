@@ -72,7 +72,7 @@ pub struct Stats {
     /// Bytes sent in frames, including length prefixes.
     pub bytes_out: u64,
     /// Number of incoming and outgoing links that either side rejected.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 /// The atomic counters from which [`Stats`] is read.
@@ -81,7 +81,7 @@ pub(crate) struct Counters {
     pub(crate) links: AtomicU64,
     pub(crate) bytes_in: AtomicU64,
     pub(crate) bytes_out: AtomicU64,
-    pub(crate) refused: AtomicU64,
+    pub(crate) rejected: AtomicU64,
 }
 
 impl Counters {
@@ -90,7 +90,7 @@ impl Counters {
             links: self.links.load(Ordering::Relaxed),
             bytes_in: self.bytes_in.load(Ordering::Relaxed),
             bytes_out: self.bytes_out.load(Ordering::Relaxed),
-            refused: self.refused.load(Ordering::Relaxed),
+            rejected: self.rejected.load(Ordering::Relaxed),
         }
     }
 }

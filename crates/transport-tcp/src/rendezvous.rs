@@ -170,7 +170,7 @@ impl Shared {
         })
     }
 
-    async fn answer(&self, (mut reading, mut writing): Halves) -> Result<(), Failure> {
+    async fn respond(&self, (mut reading, mut writing): Halves) -> Result<(), Failure> {
         handshake::read::<Hello>(&mut reading).await?;
         let response = HelloResponse {
             listener: self.us.clone(),
@@ -189,18 +189,18 @@ impl Shared {
 }
 
 async fn listen(listener: Box<dyn Listener>, shared: Arc<Shared>) {
-    let (mut answers, answers_max) = (JoinSet::new(), Options::default().handshakes_max);
+    let (mut responding, responding_max) = (JoinSet::new(), Options::default().handshakes_max);
     loop {
         tokio::select! {
-            Some(_ended) = answers.join_next() => {}
-            accepted = listener.accept(), if answers.len() < answers_max => {
+            Some(_ended) = responding.join_next() => {}
+            accepted = listener.accept(), if responding.len() < responding_max => {
                 let Ok((socket, from)) = accepted else {
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
                 let shared = shared.clone();
-                answers.spawn(async move {
-                    let answered = with_timeout(EXCHANGE_TIMEOUT, shared.answer(socket)).await;
+                responding.spawn(async move {
+                    let answered = with_timeout(EXCHANGE_TIMEOUT, shared.respond(socket)).await;
                     // A running caller leaves no notice, so most failures are expected.
                     if let Err(failure) = answered {
                         tracing::debug!(%from, %failure, "a caller left no notice");

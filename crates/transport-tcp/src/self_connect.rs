@@ -43,7 +43,7 @@ impl SelfConnectDetector {
         self.in_flight.fetch_add(1, Ordering::SeqCst);
         let _guard = InFlightGuard(&self.in_flight);
         match connecting.await {
-            Err(Failure::Refused(_)) if self.detected.load(Ordering::SeqCst) > before => {
+            Err(Failure::Rejected(_)) if self.detected.load(Ordering::SeqCst) > before => {
                 Err(Failure::Itself)
             }
             connected => connected,

@@ -132,8 +132,8 @@ impl Shared {
     }
 
     /// Counts a rejection by either side.
-    pub(crate) fn count_refusal(&self) {
-        self.counters.refused.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_rejection(&self) {
+        self.counters.rejected.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Acquires a permit for one more link.

@@ -206,7 +206,7 @@ impl Transport for TcpTransport {
         if let Err(TransportError::Refused { .. } | TransportError::OtherCluster { .. }) =
             &connected
         {
-            shared.count_refusal();
+            shared.count_rejection();
         }
         connected
     }

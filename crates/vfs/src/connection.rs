@@ -4,7 +4,7 @@ use crate::budget::TransactionBytes;
 use crate::built_in::{self, BuiltIns};
 use crate::context::Context;
 use crate::counters::{ConnectionCounters, Counters};
-use crate::error::{Refusal, VfsError};
+use crate::error::{Rejection, VfsError};
 use crate::main_file::Role;
 use crate::memory_pool::MemoryPool;
 use crate::meter::{Allowance, Meter};
@@ -423,8 +423,8 @@ impl Connection {
     /// Takes the reason why the VFS rejected the last commit. After `SQLITE_FULL`, `None` means
     /// that the error came from SQLite itself.
     #[must_use]
-    pub fn take_refusal(&self) -> Option<Refusal> {
-        self.context.take_refusal()
+    pub fn take_rejection(&self) -> Option<Rejection> {
+        self.context.take_rejection()
     }
 
     /// Returns whether, since the last call, a failed statement has left part of a row in a `vec0`

@@ -3,7 +3,7 @@
 
 use crate::budget::Budget;
 use crate::code::Code;
-use crate::error::Refusal;
+use crate::error::Rejection;
 use crate::meter::Meter;
 use crate::observer::CommitObserver;
 use crate::random::Random;
@@ -45,7 +45,7 @@ pub(crate) struct Context {
 struct Records {
     published: Option<Version>,
     pages_committed: u64,
-    refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
     /// The first error since the last one was taken. Later errors are consequences of it.
     store_error: Option<StoreError>,
     panic: Option<String>,
@@ -153,15 +153,15 @@ impl Context {
     }
 
     /// Records why a commit was rejected and returns `code` for SQLite.
-    pub(crate) fn record_refusal(&self, refusal: Refusal, code: Code) -> Code {
-        self.records.lock().refusal = Some(refusal);
+    pub(crate) fn record_rejection(&self, rejection: Rejection, code: Code) -> Code {
+        self.records.lock().rejection = Some(rejection);
         code
     }
 
     /// Starts a write transaction, clearing the size and the rejection of the previous one.
     pub(crate) fn begin_transaction(&self) {
         self.record_written(0);
-        self.records.lock().refusal = None;
+        self.records.lock().rejection = None;
     }
 
     pub(crate) fn take_published(&self) -> Option<Version> {
@@ -172,8 +172,8 @@ impl Context {
         std::mem::take(&mut self.records.lock().pages_committed)
     }
 
-    pub(crate) fn take_refusal(&self) -> Option<Refusal> {
-        self.records.lock().refusal.take()
+    pub(crate) fn take_rejection(&self) -> Option<Rejection> {
+        self.records.lock().rejection.take()
     }
 
     pub(crate) fn take_store_error(&self) -> Option<StoreError> {

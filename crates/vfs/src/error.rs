@@ -65,7 +65,7 @@ impl VfsError {
 /// changes will become visible, and the connection remains usable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum Rejection {
     /// The transaction changed more pages than
     /// [`set_transaction_pages_max`](crate::Connection::set_transaction_pages_max) allows. SQLite
     /// reports `SQLITE_FULL`.
@@ -95,7 +95,7 @@ pub enum Refusal {
     },
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLarge { pages, pages_max } => write!(

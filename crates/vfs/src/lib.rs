@@ -36,7 +36,7 @@
 //! concurrently with a writer and never wait for it.
 //!
 //! Only one writer at a time may publish to a store. As a safeguard against data loss, a commit is
-//! rejected if its base is no longer the latest version ([`Refusal::Overtaken`]).
+//! rejected if its base is no longer the latest version ([`Rejection::Overtaken`]).
 //!
 //! The writer must be closed before the store's latest versions are aborted, because SQLite would
 //! not notice that its page cache is stale.
@@ -136,7 +136,7 @@ pub use built_in::{
 pub use connection::{Connection, Kind};
 pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};
-pub use error::{Refusal, VfsError};
+pub use error::{Rejection, VfsError};
 #[doc(hidden)]
 pub use fatal::flush_before_fatal_signal;
 pub use fatal::{FatalLogFormat, log_fatal_signals};

@@ -10,7 +10,7 @@
 use crate::allocator;
 use crate::code::Code;
 use crate::context::Context;
-use crate::error::Refusal;
+use crate::error::Rejection;
 use crate::images::{Images, StoredImage};
 use crate::layer::{Layer, Location};
 use crate::observer::Commit;
@@ -197,19 +197,19 @@ impl Writer {
     /// Checks the limits at `FCNTL_SYNC`, the last point at which SQLite rolls back cleanly.
     pub(crate) fn check_page_limit(&self, context: &Context) -> Result<(), Code> {
         let (pages, pages_max) = (self.pages_changed(), context.transaction_pages_max());
-        let refusal = match pages > u64::from(pages_max) {
-            true => Some(Refusal::TooLarge { pages, pages_max }),
+        let rejection = match pages > u64::from(pages_max) {
+            true => Some(Rejection::TooLarge { pages, pages_max }),
             false => self.exceeded_size(context)?,
         };
-        match refusal {
-            Some(refusal) if self.is_commit(context)? => {
-                Err(context.record_refusal(refusal, Code::FULL))
+        match rejection {
+            Some(rejection) if self.is_commit(context)? => {
+                Err(context.record_rejection(rejection, Code::FULL))
             }
             _ => Ok(()),
         }
     }
 
-    fn exceeded_size(&self, context: &Context) -> Result<Option<Refusal>, Code> {
+    fn exceeded_size(&self, context: &Context) -> Result<Option<Rejection>, Code> {
         let (store, before) = (context.store(), self.base_count(context));
         if store.exceeded_limit(before, self.count(context)).is_none() {
             return Ok(None);
@@ -219,7 +219,7 @@ impl Writer {
         let (first, mut count) = (PageNumber::new(1).expect("1 is not 0"), [0; 4]);
         self.read(context, first, PAGE_COUNT, &mut count)?;
         let exceeded = store.exceeded_limit(before, PageCount(u32::from_be_bytes(count)));
-        Ok(exceeded.map(|bytes_max| Refusal::DatabaseFull { bytes_max }))
+        Ok(exceeded.map(|bytes_max| Rejection::DatabaseFull { bytes_max }))
     }
 
     fn pages_changed(&self) -> u64 {
@@ -300,7 +300,9 @@ fn publish(
     let newest = context.store().newest().0;
     let began_on = locked.expect("SQLite commits under a lock").0;
     if began_on != newest {
-        return Err(context.record_refusal(Refusal::Overtaken { began_on, newest }, Code::COMMIT));
+        return Err(
+            context.record_rejection(Rejection::Overtaken { began_on, newest }, Code::COMMIT)
+        );
     }
     match context.store().publish_pages(count, pages) {
         Ok(version) => {
@@ -309,7 +311,7 @@ fn publish(
         }
         Err(error) => {
             let code = context.record_store_error(error, Code::COMMIT);
-            Err(context.record_refusal(Refusal::StoreFailed, code))
+            Err(context.record_rejection(Rejection::StoreFailed, code))
         }
     }
 }

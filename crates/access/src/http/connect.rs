@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn silent_and_refusing_addresses_do_not_hide_the_others() {
+    async fn silent_and_rejecting_addresses_do_not_hide_the_others() {
         let connect = |ports: &[u16]| {
             let addresses = ports.iter().map(|port| ([127, 0, 0, 1], *port).into());
             let connected = connect_to_any(addresses.collect(), |address| async move {
@@ -275,8 +275,8 @@ mod tests {
             timeout(Duration::from_secs(1), connected)
         };
         assert_eq!(connect(&[1, 2, 1, 3, 4]).await.unwrap().unwrap(), 3);
-        let refused = connect(&[2, 2]).await.unwrap().unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        let rejected = connect(&[2, 2]).await.unwrap().unwrap_err();
+        assert_eq!(rejected.kind(), ErrorKind::ConnectionRefused);
         assert!(connect(&[2, 1]).await.is_err());
     }
 

@@ -189,7 +189,7 @@ fn listed(row: &Row<'_>) -> rusqlite::Result<Listed> {
 }
 
 #[cfg(test)]
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod tests {
     use super::*;
     use crate::store::DirectoryStore;

@@ -5,20 +5,20 @@
 //! never as damaged or missing. A writer would otherwise replace the backup. Only a writer that can
 //! read the newest file adds a snapshot because of such a file.
 
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod key;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod range;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod store;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod stream;
 
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub use key::{BackupKey, generate_age_key};
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub use stream::decrypt_if_encrypted;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) use stream::{check_key, decrypt_download};
 
 use crate::error::BackupError;
@@ -31,7 +31,7 @@ const MAGIC: &[u8] = b"age-encryption.org/";
 const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCR";
 
 /// Maximum size of the header of an encrypted file, which grows with the number of recipients.
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) const HEADER_BYTES_MAX: usize = 16 << 10;
 
 /// Returns whether a file that begins with `start` is encrypted.
@@ -61,7 +61,7 @@ pub(crate) fn reject_ciphertext(file: &dyn Display, start: &[u8]) -> Result<(), 
 }
 
 /// Returns the error for a file that isn't encrypted, although there is a key.
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 fn plaintext_error(file: &dyn Display) -> BackupError {
     let what = "it isn't encrypted, but a key is set; omit the key, or use a new destination for \
                 the encrypted backup";
@@ -75,7 +75,7 @@ fn key_error(file: &dyn Display, what: &str) -> BackupError {
     }
 }
 
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 fn damage_error(file: &dyn Display, cause: impl Display) -> BackupError {
     BackupError::Damaged {
         file: file.to_string(),

@@ -25,7 +25,7 @@ enum Chunk {
 pub struct Content {
     chunks: mpsc::Receiver<Chunk>,
     #[cfg_attr(
-        not(feature = "places"),
+        not(feature = "destinations"),
         allow(dead_code, reason = "only object stores need the size")
     )]
     expected_bytes: u64,
@@ -66,7 +66,7 @@ impl Content {
         }
     }
 
-    #[cfg(feature = "places")]
+    #[cfg(feature = "destinations")]
     pub(crate) fn expected_bytes(&self) -> u64 {
         self.expected_bytes
     }

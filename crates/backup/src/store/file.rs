@@ -72,7 +72,7 @@ pub struct StoredFile {
 }
 
 /// Returns the size of the database that an LTX file describes, given the start of the file.
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) fn database_bytes(start: &[u8]) -> Option<u64> {
     let header = sqlrep_ltx::Header::decode(start.first_chunk()?).ok()?;
     Some(u64::from(header.pages) * u64::from(header.page_size.bytes()))

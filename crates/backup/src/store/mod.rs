@@ -2,24 +2,24 @@
 //! implementation for a directory.
 
 mod content;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod directory;
 mod existing;
 pub(crate) mod file;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) mod foreign;
 mod keyring;
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 mod layout;
 pub(crate) mod listing;
 pub(crate) mod temp_file;
 
 pub use content::{Content, ContentWriter};
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) use directory::DirectoryStore;
 pub use existing::{ExistingOnly, require_directory};
 pub use keyring::{KeyState, Keyring};
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) use layout::{EitherLayout, KeyLayout};
 pub use temp_file::create_temp_file;
 pub(crate) use temp_file::sync_directory;
@@ -37,7 +37,7 @@ use std::sync::Arc;
 pub(crate) const MANIFEST_PATH: &str = "dbs/catalog";
 
 /// Maximum number of attempts to create a file whose directory is removed concurrently.
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) const CREATE_ATTEMPTS_MAX: usize = 20;
 
 /// The files of several backups, by their names.
@@ -180,10 +180,10 @@ pub trait Store: fmt::Debug + Send + Sync {
 }
 
 /// The bytes of a file that is being downloaded.
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 pub(crate) type Chunks = futures_util::stream::BoxStream<'static, Result<Bytes, BackupError>>;
 
-#[cfg(feature = "places")]
+#[cfg(feature = "destinations")]
 /// Storage for files with user-chosen names.
 #[async_trait]
 pub(crate) trait NamedFiles: Send + Sync {

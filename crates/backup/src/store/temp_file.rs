@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 const TEMP_SUFFIX: &str = ".sqlrep.tmp";
 
 /// Permissions of every file that holds pages of a database.
-#[cfg(any(unix, feature = "places"))]
+#[cfg(any(unix, feature = "destinations"))]
 pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// Creates a file that is deleted unless it is given its final name. Only its owner can read it,

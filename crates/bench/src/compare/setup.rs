@@ -40,12 +40,12 @@ pub(super) async fn start(
     let start = async |side: usize| {
         let spec = ClusterSpec {
             mode: bench.same.unwrap_or(MODES[side]),
-            folder: directory.join(side.to_string()),
+            work_directory: directory.join(side.to_string()),
             sync_floor: None,
             delay: has_relays.then_some(Duration::ZERO),
             group_commit: GroupCommit::Enabled,
         };
-        std::fs::create_dir_all(&spec.folder).map_err(BenchError::Runtime)?;
+        std::fs::create_dir_all(&spec.work_directory).map_err(BenchError::Runtime)?;
         let started = start_nodes(&bench.program, spec).await;
         started.map_err(|source| blame(bench, side, source))
     };

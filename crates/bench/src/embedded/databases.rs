@@ -42,7 +42,7 @@ const SETTLE: Duration = Duration::from_secs(12);
 const MIB: f64 = 1024.0 * 1024.0;
 
 fn failed(error: impl Display) -> BenchError {
-    BenchError::Answer(error.to_string())
+    BenchError::Response(error.to_string())
 }
 
 fn name_of(number: usize) -> String {
@@ -113,12 +113,12 @@ impl Nodes {
     ) -> Result<Self, BenchError> {
         let spec = ClusterSpec {
             mode: bench.mode,
-            folder: bench.folder.join(name),
+            work_directory: bench.work_directory.join(name),
             sync_floor: bench.sync_floor,
             delay,
             group_commit: GroupCommit::Enabled,
         };
-        std::fs::create_dir(&spec.folder).map_err(BenchError::Runtime)?;
+        std::fs::create_dir(&spec.work_directory).map_err(BenchError::Runtime)?;
         let (addresses, relays) = allocate_addresses(NODES, delay)?;
         let nodes = Box::pin(start_nodes(&spec, &addresses)).await?;
         execute_with_retries(&*nodes[0].database(), CREATE).await?;
@@ -359,9 +359,9 @@ mod tests {
     #[test]
     #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_judges_every_target() {
-        let folder = tempfile::tempdir().unwrap();
+        let work_directory = tempfile::tempdir().unwrap();
         let bench = EmbeddedBench {
-            folder: folder.path().to_owned(),
+            work_directory: work_directory.path().to_owned(),
             env: sqlrep_env::Env::real(),
             mode: sqlrep_node::Mode::Page,
             rounds: 1,

@@ -78,11 +78,11 @@ impl Clusters {
 pub(super) fn group_commit(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     let floor = bench.sync_floor.unwrap_or(FLOOR);
     let cluster = |name: &str, group_commit| {
-        let folder = bench.folder.join(name);
-        std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
+        let work_directory = bench.work_directory.join(name);
+        std::fs::create_dir(&work_directory).map_err(BenchError::Runtime)?;
         let start = ClusterSpec {
             mode: bench.mode,
-            folder,
+            work_directory,
             sync_floor: Some(floor),
             delay: None,
             group_commit,

@@ -82,9 +82,9 @@ struct MachineDriver<M> {
 }
 
 impl<M: OpenMachine> MachineDriver<M> {
-    fn open(folder: &Path, env: &Env) -> Result<Self, BenchError> {
-        std::fs::create_dir_all(folder).map_err(BenchError::Runtime)?;
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(folder)?);
+    fn open(work_directory: &Path, env: &Env) -> Result<Self, BenchError> {
+        std::fs::create_dir_all(work_directory).map_err(BenchError::Runtime)?;
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(work_directory)?);
         let store = Store::open(Options::new(disk))?;
         let replica = Replica::new(store, env.clone(), CheckpointPolicy::default());
         let replica = Arc::new(replica);
@@ -108,7 +108,7 @@ impl<M: OpenMachine> MachineDriver<M> {
         };
         if matches!(self.machine.prepare(command)?, Applied::Refused) {
             let what = format!("entry {} was rejected", self.index);
-            return Err(BenchError::Answer(what));
+            return Err(BenchError::Response(what));
         }
         let end = AppliedState {
             id: Some(id),
@@ -140,11 +140,11 @@ struct Entries {
 /// Runs a workload on the leader of a single-node cluster, and returns the entries that it
 /// produced.
 fn run_leader<M: OpenMachine>(
-    folder: &Path,
+    work_directory: &Path,
     env: &Env,
     (work, entries): (Workload, u64),
 ) -> Result<Entries, BenchError> {
-    let mut driven = MachineDriver::<M>::open(folder, env)?;
+    let mut driven = MachineDriver::<M>::open(work_directory, env)?;
     let (mut epoch, _) = driven.machine.lead(EpochId {
         term: TERM,
         node: NodeId::new(1).expect("1 is a valid node ID"),
@@ -177,7 +177,7 @@ fn entry<M: OpenMachine>(
     for request in requests {
         match epoch.run(request) {
             Step::Encoded | Step::Executed { .. } => {}
-            other => return Err(BenchError::Answer(format!("{other:?}"))),
+            other => return Err(BenchError::Response(format!("{other:?}"))),
         }
     }
     let (mut bodies, mut next) = (Vec::new(), epoch.seal());
@@ -195,11 +195,11 @@ fn entry<M: OpenMachine>(
 
 /// Returns the time that a new follower takes to apply the entries of a workload.
 fn run_follower<M: OpenMachine>(
-    folder: &Path,
+    work_directory: &Path,
     env: &Env,
     entries: &Entries,
 ) -> Result<Duration, BenchError> {
-    let mut follower = MachineDriver::<M>::open(folder, env)?;
+    let mut follower = MachineDriver::<M>::open(work_directory, env)?;
     for body in &entries.tables {
         follower.apply(body)?;
     }
@@ -211,7 +211,7 @@ fn run_follower<M: OpenMachine>(
     let took = env.clock.now().since(began);
     if follower.checksum() != entries.checksum {
         let what = "a follower's database differs from its leader's".to_owned();
-        return Err(BenchError::Answer(what));
+        return Err(BenchError::Response(what));
     }
     Ok(took)
 }
@@ -253,8 +253,8 @@ fn run_benchmark(
     works: &[Workload],
     entries: u64,
 ) -> Result<Report, BenchError> {
-    let mut folders = DirectoryAllocator {
-        parent: bench.folder.clone(),
+    let mut directories = DirectoryAllocator {
+        parent: bench.work_directory.clone(),
         made: 0,
     };
     let env = &bench.env;
@@ -267,16 +267,16 @@ fn run_benchmark(
             transactions: f64::from(
                 u32::try_from(transactions).expect("the transaction count fits in u32"),
             ),
-            statement: run_leader::<StatementMachine>(&folders.next(), env, spec)?,
-            page: run_leader::<PageMachine>(&folders.next(), env, spec)?,
+            statement: run_leader::<StatementMachine>(&directories.next(), env, spec)?,
+            page: run_leader::<PageMachine>(&directories.next(), env, spec)?,
         });
     }
     let rounds = Rounds::run(bench.rounds, || {
         let mut round = Round::new();
         for load in &loads {
             let statement =
-                run_follower::<StatementMachine>(&folders.next(), env, &load.statement)?;
-            let page = run_follower::<PageMachine>(&folders.next(), env, &load.page)?;
+                run_follower::<StatementMachine>(&directories.next(), env, &load.statement)?;
+            let page = run_follower::<PageMachine>(&directories.next(), env, &load.page)?;
             round.push((statement, page));
         }
         Ok((round, true))
@@ -352,9 +352,9 @@ mod tests {
 
     #[test]
     fn followers_match_the_leader_and_page_entries_are_smaller() {
-        let folder = tempfile::tempdir().unwrap();
+        let work_directory = tempfile::tempdir().unwrap();
         let bench = EmbeddedBench {
-            folder: folder.path().to_owned(),
+            work_directory: work_directory.path().to_owned(),
             env: Env::real(),
             mode: Mode::Page,
             rounds: 1,

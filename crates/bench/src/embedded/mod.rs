@@ -25,7 +25,7 @@ use std::time::Duration;
 /// Configuration of the embedded benchmarks.
 pub struct EmbeddedBench {
     /// An empty directory on the disk under test.
-    pub folder: PathBuf,
+    pub work_directory: PathBuf,
     /// The source of time and threads.
     pub env: Env,
     /// The replication mode.
@@ -77,9 +77,9 @@ mod tests {
 
     /// Runs a few short rounds in page mode.
     pub(super) fn short_run(part: Part, slice: Duration, sync_floor: Option<Duration>) -> Report {
-        let folder = tempfile::tempdir().unwrap();
+        let work_directory = tempfile::tempdir().unwrap();
         let bench = EmbeddedBench {
-            folder: folder.path().to_owned(),
+            work_directory: work_directory.path().to_owned(),
             env: Env::real(),
             mode: Mode::Page,
             rounds: 3,

@@ -46,8 +46,12 @@ pub(super) fn node(bench: &EmbeddedBench) -> Result<Report, BenchError> {
         .build()
         .map_err(BenchError::Runtime)?;
     let node = runtime.block_on(Box::pin(filled(bench)))?;
-    let plain = copy(&bench.folder.join(COPY))?;
-    let disk = with_sync_floor(RealDisk::open(&bench.folder)?, bench.sync_floor, &bench.env);
+    let plain = copy(&bench.work_directory.join(COPY))?;
+    let disk = with_sync_floor(
+        RealDisk::open(&bench.work_directory)?,
+        bench.sync_floor,
+        &bench.env,
+    );
     let mut raw = Raw::new(&*disk, WRITE_BYTES)?;
     let (clock, slice) = (&*bench.env.clock, bench.slice);
     let mut reader = node.reader();
@@ -134,12 +138,12 @@ async fn filled(bench: &EmbeddedBench) -> Result<Node, BenchError> {
         execute(&node, Request::execute("UPDATE t SET a = a WHERE id = 1")).await?;
     }
     Box::pin(node.stop()).await;
-    copy_base(&bench.folder).map_err(BenchError::Runtime)?;
+    copy_base(&bench.work_directory).map_err(BenchError::Runtime)?;
     Box::pin(start(bench)).await
 }
 
 async fn start(bench: &EmbeddedBench) -> Result<Node, BenchError> {
-    let mut options = NodeOptions::new(bench.folder.join("node"));
+    let mut options = NodeOptions::new(bench.work_directory.join("node"));
     options.mode = Some(bench.mode);
     options.sync_floor = bench.sync_floor;
     let node = Box::pin(Node::start(options)).await?;
@@ -151,16 +155,16 @@ async fn execute(node: &Node, request: Request) -> Result<(), BenchError> {
     let response = node.execute(request).await?;
     match response.reply.outcomes.first() {
         Some(Outcome::Written(_)) => Ok(()),
-        other => Err(BenchError::Answer(format!("{other:?}"))),
+        other => Err(BenchError::Response(format!("{other:?}"))),
     }
 }
 
 /// Copies the base file. A new data directory has exactly one generation.
-fn copy_base(folder: &Path) -> std::io::Result<()> {
-    for generation in std::fs::read_dir(folder.join("node").join("db"))? {
+fn copy_base(work_directory: &Path) -> std::io::Result<()> {
+    for generation in std::fs::read_dir(work_directory.join("node").join("db"))? {
         let base = generation?.path().join("main.db");
         if base.exists() {
-            std::fs::copy(base, folder.join(COPY))?;
+            std::fs::copy(base, work_directory.join(COPY))?;
         }
     }
     Ok(())
@@ -183,7 +187,7 @@ fn reads(reader: &mut LocalReader, bench: &EmbeddedBench) -> Result<Slice, Bench
             let reply = reader.run(&request, &limits)?;
             match reply.outcomes.first() {
                 Some(Outcome::Rows(rows)) if rows.values.len() == 1 => {}
-                other => return Err(BenchError::Answer(format!("{other:?}"))),
+                other => return Err(BenchError::Response(format!("{other:?}"))),
             }
         }
         Ok(READ_BATCH)

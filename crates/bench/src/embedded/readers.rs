@@ -75,7 +75,7 @@ fn local(
         let reply = reader.run(&request, &limits)?;
         match reply.outcomes.first() {
             Some(Outcome::Rows(rows)) if rows.values.len() == 1 => Ok(()),
-            other => Err(BenchError::Answer(format!("{other:?}"))),
+            other => Err(BenchError::Response(format!("{other:?}"))),
         }
     })
 }
@@ -89,12 +89,12 @@ struct Plain {
 }
 
 impl Plain {
-    fn open(folder: &Path, clock: Arc<dyn Clock>) -> Result<Self, BenchError> {
+    fn open(work_directory: &Path, clock: Arc<dyn Clock>) -> Result<Self, BenchError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .map_err(BenchError::Runtime)?;
         let mut writers = Vec::new();
-        let path = |number| folder.join(format!("plain-{number}.db"));
+        let path = |number| work_directory.join(format!("plain-{number}.db"));
         for number in 0..WRITERS {
             let writer = plain::open(&path(number), "OFF")?;
             for sql in tables() {
@@ -186,12 +186,12 @@ struct Round {
 ///
 /// Fails if the disk, a node or SQLite fails, or if no round was stable.
 pub(super) fn readers(bench: &EmbeddedBench) -> Result<Report, BenchError> {
-    let folder = bench.folder.join("readers");
-    std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
-    let plain = Plain::open(&folder, bench.env.clock.clone())?;
+    let work_directory = bench.work_directory.join("readers");
+    std::fs::create_dir(&work_directory).map_err(BenchError::Runtime)?;
+    let plain = Plain::open(&work_directory, bench.env.clock.clone())?;
     let start = ClusterSpec {
         mode: bench.mode,
-        folder,
+        work_directory,
         sync_floor: bench.sync_floor,
         delay: None,
         group_commit: GroupCommit::Enabled,

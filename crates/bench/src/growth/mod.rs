@@ -56,7 +56,7 @@ pub struct GrowthBench {
     /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
     /// An empty directory on the disk under test, with about 2 kB of free space per row.
-    pub folder: PathBuf,
+    pub work_directory: PathBuf,
     /// The source of time, randomness and threads.
     pub env: Env,
     /// The replication mode.
@@ -206,7 +206,7 @@ fn thousands(number: u64) -> String {
 /// A cluster with one table.
 struct Table {
     nodes: Nodes,
-    folder: PathBuf,
+    work_directory: PathBuf,
     raw: Raw,
     survives: &'static str,
     rows: u64,
@@ -228,11 +228,11 @@ impl Table {
         nodes: usize,
         bytes: usize,
     ) -> Result<Self, BenchError> {
-        let folder = bench.folder.join("cluster");
-        std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
+        let work_directory = bench.work_directory.join("cluster");
+        std::fs::create_dir(&work_directory).map_err(BenchError::Runtime)?;
         let cluster = Cluster {
             program: bench.program.clone(),
-            folder: folder.clone(),
+            work_directory: work_directory.clone(),
             mode: bench.mode,
             size: nodes,
             sync_floor: None,
@@ -247,8 +247,8 @@ impl Table {
         };
         Ok(Self {
             nodes: runtime.block_on(started)?,
-            raw: Raw::new(&RealDisk::open(&folder)?, WRITE_BYTES)?,
-            folder,
+            raw: Raw::new(&RealDisk::open(&work_directory)?, WRITE_BYTES)?,
+            work_directory,
             survives: match nodes {
                 3 => crate::http::REPLICATED,
                 _ => "power loss (fdatasync on 3 of 5 nodes)",
@@ -261,7 +261,7 @@ impl Table {
     /// Stops the cluster and deletes its data, because the next cluster may need the disk space.
     fn end(self, runtime: &Runtime) -> Result<(), BenchError> {
         runtime.block_on(self.nodes.end())?;
-        std::fs::remove_dir_all(self.folder).map_err(BenchError::Runtime)
+        std::fs::remove_dir_all(self.work_directory).map_err(BenchError::Runtime)
     }
 
     async fn fill(&mut self, rows: u64) -> Result<(), BenchError> {

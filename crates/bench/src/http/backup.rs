@@ -21,7 +21,7 @@ fn durable(number: u64, out: &mut Vec<u8>) {
 }
 
 pub(super) async fn backup(bench: &HttpBench) -> Result<Report, BenchError> {
-    let place = format!("--backup={}", bench.folder.join("copy").display());
+    let place = format!("--backup={}", bench.work_directory.join("copy").display());
     let alone = bench.nodes("alone", bench.sync_floor).await?;
     let copied = bench.nodes_with("copied", bench.sync_floor, vec![place]);
     let copied = copied.await?;

@@ -30,7 +30,7 @@ pub(super) async fn bulk(bench: &HttpBench) -> Result<Report, BenchError> {
     let body: Vec<String> = (1..=STATEMENTS).map(one).collect();
     let mut request = Vec::new();
     post(&mut request, PATH, &format!("[{}]", body.join(",")));
-    let mut sqlite = plain::create(&bench.folder.join("bulk.db"), "FULL")?;
+    let mut sqlite = plain::create(&bench.work_directory.join("bulk.db"), "FULL")?;
     let clock = &*bench.env.clock;
     let (mut alone, mut through) = (Vec::new(), [Vec::new(), Vec::new()]);
     for _ in 0..bench.rounds {

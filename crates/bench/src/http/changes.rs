@@ -133,7 +133,7 @@ async fn follow(bench: &HttpBench, nodes: &Nodes, node: usize) -> Result<Followe
     let numbers = consumer.received.iter().map(|(number, _)| *number);
     if !numbers.eq(0..sent.len()) {
         let what = "the change feed didn't contain each write exactly once";
-        return Err(BenchError::Answer(what.to_owned()));
+        return Err(BenchError::Response(what.to_owned()));
     }
     let latency = |(number, at): &(usize, Moment)| at.since(sent[*number]);
     let mut latencies: Vec<Duration> = consumer.received.iter().map(latency).collect();
@@ -180,7 +180,7 @@ impl Consumer {
             return Ok(());
         }
         let rest = String::from_utf8_lossy(&self.line);
-        Err(BenchError::Answer(format!(
+        Err(BenchError::Response(format!(
             "the stream of changes ended: {rest}"
         )))
     }

@@ -47,7 +47,7 @@ impl Response<'_> {
         let what = format!("{}: {body}", self.status);
         match self.status {
             503 => BenchError::Unavailable(what),
-            _ => BenchError::Answer(what),
+            _ => BenchError::Response(what),
         }
     }
 }
@@ -193,7 +193,7 @@ pub(crate) async fn send_once(address: &str, request: &[u8]) -> Result<(u16, Vec
 
 /// Sends one request on a new connection, with the given timeout.
 pub(crate) async fn send_with_timeout(
-    answer_max: Duration,
+    response_max: Duration,
     address: &str,
     request: &[u8],
 ) -> Result<(u16, Vec<u8>), BenchError> {
@@ -202,11 +202,11 @@ pub(crate) async fn send_with_timeout(
         let response = connection.call(request).await?;
         Ok((response.status, response.body.to_vec()))
     };
-    match tokio::time::timeout(answer_max, future).await {
+    match tokio::time::timeout(response_max, future).await {
         Ok(response) => response.map_err(BenchError::Http),
         Err(_) => Err(BenchError::Late {
             what: "a response",
-            waited: answer_max,
+            waited: response_max,
         }),
     }
 }

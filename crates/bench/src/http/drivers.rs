@@ -55,7 +55,7 @@ pub(super) async fn drivers(bench: &HttpBench) -> Result<Report, BenchError> {
                 let load = load(&nodes, clock, &mut clients, bench.slice, forms[at]).await?;
                 if load.rejected > 0 {
                     let what = format!("{} statements were rejected", load.rejected);
-                    return Err(BenchError::Answer(what));
+                    return Err(BenchError::Response(what));
                 }
                 rates[at].push(load.slice.per_second());
             }

@@ -127,7 +127,7 @@ pub(super) async fn verify_no_lost_writes(
     post(&mut request, "/db/query?level=linearizable", body);
     let address = nodes.http(nodes.leader().await?);
     let (_, body) = send_once(address, &request).await?;
-    let text = || BenchError::Answer(String::from_utf8_lossy(&body).into_owned());
+    let text = || BenchError::Response(String::from_utf8_lossy(&body).into_owned());
     let response: Value = serde_json::from_slice(&body).map_err(|_| text())?;
     let found = response["results"][0]["values"][0][0]
         .as_u64()

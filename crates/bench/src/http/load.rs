@@ -49,7 +49,7 @@ impl Load {
     pub(crate) fn require_success(self) -> Result<Self, BenchError> {
         match self.rejected {
             0 => Ok(self),
-            rejected => Err(BenchError::Answer(format!(
+            rejected => Err(BenchError::Response(format!(
                 "{rejected} requests were rejected"
             ))),
         }

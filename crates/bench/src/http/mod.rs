@@ -94,7 +94,7 @@ pub struct HttpBench {
     /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
     /// An empty directory on the disk under test.
-    pub folder: PathBuf,
+    pub work_directory: PathBuf,
     /// The source of time, randomness and threads.
     pub env: Env,
     /// The replication mode.
@@ -119,10 +119,10 @@ impl HttpBench {
     /// Creates the default configuration: statement mode, nine rounds, one-second slices, 20 kills,
     /// and a 200 MB database with 60 s of load before a restart.
     #[must_use]
-    pub fn new(program: PathBuf, folder: PathBuf, env: Env) -> Self {
+    pub fn new(program: PathBuf, work_directory: PathBuf, env: Env) -> Self {
         Self {
             program,
-            folder,
+            work_directory,
             env,
             mode: Mode::Statement,
             rounds: 9,
@@ -155,11 +155,11 @@ impl HttpBench {
         sync_floor: Option<Duration>,
         flags: Vec<String>,
     ) -> Result<Cluster, BenchError> {
-        let folder = self.folder.join(name);
-        std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
+        let work_directory = self.work_directory.join(name);
+        std::fs::create_dir(&work_directory).map_err(BenchError::Runtime)?;
         Ok(Cluster {
             program: self.program.clone(),
-            folder,
+            work_directory,
             mode: self.mode,
             size: NODES,
             sync_floor,

@@ -35,7 +35,7 @@ pub(crate) struct Cluster {
     /// Path of the `sqlrep` binary that runs the nodes.
     pub(crate) program: PathBuf,
     /// An existing directory for the nodes' data.
-    pub(crate) folder: PathBuf,
+    pub(crate) work_directory: PathBuf,
     pub(crate) mode: Mode,
     /// Number of initial members.
     pub(crate) size: usize,
@@ -194,13 +194,15 @@ impl Nodes {
         let (status, body) = send_once(self.http(self.leader().await?), &request).await?;
         if status != 200 {
             let text = String::from_utf8_lossy(&body).into_owned();
-            return Err(BenchError::Answer(text));
+            return Err(BenchError::Response(text));
         }
         std::fs::remove_dir_all(self.directory(learner)).map_err(BenchError::Runtime)
     }
 
     fn directory(&self, node: usize) -> PathBuf {
-        self.cluster.folder.join(format!("node-{}", node + 1))
+        self.cluster
+            .work_directory
+            .join(format!("node-{}", node + 1))
     }
 
     pub(crate) async fn end(mut self) -> Result<(), BenchError> {
@@ -250,7 +252,7 @@ impl Nodes {
         for address in self.all_http() {
             let (status, body) = send_with_timeout(CHECKPOINT_MAX, &address, &request).await?;
             if !(200..300).contains(&status) {
-                return Err(BenchError::Answer(
+                return Err(BenchError::Response(
                     String::from_utf8_lossy(&body).into_owned(),
                 ));
             }
@@ -329,7 +331,7 @@ impl Nodes {
         append_request(&mut request, "GET", &format!("/status?key=sqlrep.{name}"));
         let (_, body) = send_once(self.http(node), &request).await?;
         let text = String::from_utf8_lossy(&body).into_owned();
-        serde_json::from_slice(&body).map_err(|_| BenchError::Answer(text))
+        serde_json::from_slice(&body).map_err(|_| BenchError::Response(text))
     }
 
     /// Returns the value of one counter or gauge of a node.
@@ -349,7 +351,7 @@ impl Nodes {
         for (value, name) in values.iter_mut().zip(names) {
             let found = all.get(name).and_then(Value::as_f64);
             *value =
-                found.ok_or_else(|| BenchError::Answer(format!("metric {name} is missing")))?;
+                found.ok_or_else(|| BenchError::Response(format!("metric {name} is missing")))?;
         }
         Ok(values)
     }

@@ -82,7 +82,7 @@ fn flag(name: &str, path: &Path) -> String {
 }
 
 fn write(bench: &HttpBench, name: &str, text: &str) -> Result<PathBuf, BenchError> {
-    let path = bench.folder.join(name);
+    let path = bench.work_directory.join(name);
     std::fs::write(&path, text).map_err(BenchError::Runtime)?;
     Ok(path)
 }
@@ -219,7 +219,7 @@ async fn verify_authentication(address: &str) -> Result<(), BenchError> {
     append_request(&mut request, "GET", "/db/query?q=SELECT%201");
     match send_once(address, &request).await?.0 {
         401 => Ok(()),
-        status => Err(BenchError::Answer(format!(
+        status => Err(BenchError::Response(format!(
             "expected status 401 for a query without credentials, got {status}"
         ))),
     }

@@ -65,9 +65,9 @@ pub(super) fn writes(
     let name = format!("writes-{}", floor.unwrap_or_default().as_micros());
     let nodes = runtime.block_on(bench.nodes(&name, floor))?;
     runtime.block_on(nodes.execute(CREATE))?;
-    let disk = with_sync_floor(RealDisk::open(&bench.folder)?, floor, &bench.env);
+    let disk = with_sync_floor(RealDisk::open(&bench.work_directory)?, floor, &bench.env);
     let mut raw = Raw::new(&*disk, WRITE_BYTES)?;
-    let sqlite = plain::create(&bench.folder.join(format!("{name}.db")), "FULL")?;
+    let sqlite = plain::create(&bench.work_directory.join(format!("{name}.db")), "FULL")?;
     let sync_floor = floor.map(|lasts| SyncFloor::new(lasts, bench.env.clock.clone()));
     let (clock, slice) = (&*bench.env.clock, bench.slice);
     let rounds = Rounds::run(bench.rounds, || {

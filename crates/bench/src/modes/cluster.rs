@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(crate) struct ClusterSpec {
     pub(crate) mode: Mode,
     /// An existing directory that only this cluster uses.
-    pub(crate) folder: PathBuf,
+    pub(crate) work_directory: PathBuf,
     pub(crate) sync_floor: Option<Duration>,
     pub(crate) delay: Option<Duration>,
     pub(crate) group_commit: GroupCommit,

@@ -150,7 +150,7 @@ impl EmbeddedCluster {
 
 /// Returns the options of the node with the addresses at index `at`.
 pub(crate) fn node_options(start: &ClusterSpec, addresses: &[Addresses], at: usize) -> NodeOptions {
-    let mut options = NodeOptions::new(start.folder.join(format!("node-{}", at + 1)));
+    let mut options = NodeOptions::new(start.work_directory.join(format!("node-{}", at + 1)));
     options.mode = Some(start.mode);
     options.sync_floor = start.sync_floor;
     if start.group_commit == GroupCommit::Disabled {
@@ -215,7 +215,7 @@ async fn run(database: &dyn Database, job: Job) -> Result<(), BenchError> {
     let response = database.query(job.request(), options).await?;
     match response.reply.outcomes.first() {
         Some(Outcome::Rows(rows)) if rows.values.len() == 1 => Ok(()),
-        other => Err(BenchError::Answer(format!("{other:?}"))),
+        other => Err(BenchError::Response(format!("{other:?}"))),
     }
 }
 
@@ -242,7 +242,7 @@ pub(crate) async fn write(database: &dyn Database, request: Request) -> Result<(
     if outcomes.iter().filter(written).count() == statements {
         Ok(())
     } else {
-        Err(BenchError::Answer(format!("{outcomes:?}")))
+        Err(BenchError::Response(format!("{outcomes:?}")))
     }
 }
 

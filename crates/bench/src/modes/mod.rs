@@ -90,7 +90,7 @@ pub struct ModesBench {
     /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
     /// An empty directory on the disk under test.
-    pub folder: PathBuf,
+    pub work_directory: PathBuf,
     /// The source of time, randomness and threads.
     pub env: Env,
     /// Number of rounds for each workload.
@@ -113,10 +113,10 @@ impl ModesBench {
     /// Creates the default configuration: both deployments, all workloads, 1, 16, 64 and 256
     /// clients, and nine rounds with one-second slices.
     #[must_use]
-    pub fn new(program: PathBuf, folder: PathBuf, env: Env) -> Self {
+    pub fn new(program: PathBuf, work_directory: PathBuf, env: Env) -> Self {
         Self {
             program,
-            folder,
+            work_directory,
             env,
             rounds: 9,
             slice: Duration::from_secs(1),
@@ -129,11 +129,11 @@ impl ModesBench {
     }
 
     fn cluster(&self, place: Deployment, mode: Mode) -> Result<Box<dyn Cluster>, BenchError> {
-        let folder = self.folder.join(format!("{}-{mode}", place.name()));
-        std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
+        let work_directory = self.work_directory.join(format!("{}-{mode}", place.name()));
+        std::fs::create_dir(&work_directory).map_err(BenchError::Runtime)?;
         let start = ClusterSpec {
             mode,
-            folder,
+            work_directory,
             sync_floor: self.sync_floor,
             delay: self.delay,
             group_commit: GroupCommit::Enabled,
@@ -174,8 +174,12 @@ struct Baselines {
 
 impl Baselines {
     fn open(bench: &ModesBench, place: Deployment) -> Result<Self, BenchError> {
-        let disk = with_sync_floor(RealDisk::open(&bench.folder)?, bench.sync_floor, &bench.env);
-        let path = bench.folder.join(format!("{}.db", place.name()));
+        let disk = with_sync_floor(
+            RealDisk::open(&bench.work_directory)?,
+            bench.sync_floor,
+            &bench.env,
+        );
+        let path = bench.work_directory.join(format!("{}.db", place.name()));
         let clock = &bench.env.clock;
         Ok(Self {
             raw: Raw::new(&*disk, WRITE_BYTES)?,

@@ -42,7 +42,7 @@ impl ProcessCluster {
 pub(crate) async fn start_nodes(program: &Path, start: ClusterSpec) -> Result<Nodes, BenchError> {
     let cluster = nodes::Cluster {
         program: program.to_owned(),
-        folder: start.folder,
+        work_directory: start.work_directory,
         mode: start.mode,
         size: NODES,
         sync_floor: start.sync_floor,

@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_connection_is_not_an_unknown_outcome() {
+    fn a_rejected_connection_is_not_an_unknown_outcome() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let target: Target = listener.local_addr().unwrap().to_string().parse().unwrap();
         drop(listener);

@@ -80,7 +80,7 @@ fn check_directory(directory: &Path, extensions: &[PathBuf], as_json: bool) -> C
             "{file} is a file, not a node's data directory; check a SQLite file with PRAGMA \
              integrity_check, or a running cluster with --cluster"
         );
-        return Err((Exit::DirectoryRefused, text));
+        return Err((Exit::DirectoryRejected, text));
     }
     let report = if extensions.is_empty() {
         check(directory)
@@ -93,7 +93,7 @@ fn check_directory(directory: &Path, extensions: &[PathBuf], as_json: bool) -> C
     };
     let report = report.map_err(|error| match error {
         NodeError::Extension { .. } => (Exit::Failed, error.to_string()),
-        _ => (Exit::DirectoryRefused, error.to_string()),
+        _ => (Exit::DirectoryRejected, error.to_string()),
     })?;
     let (exit, verdict) = match report.verdict() {
         Verdict::Ok | Verdict::Note => (Exit::Ok, "sound"),

@@ -58,7 +58,7 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Exit {
     });
     let printed = match done {
         Ok(text) => terminal::out(&text).map_err(|error| (Exit::Failed, error.to_string())),
-        Err(error) => Err((Exit::DirectoryRefused, error.to_string())),
+        Err(error) => Err((Exit::DirectoryRejected, error.to_string())),
     };
     match printed {
         Ok(()) => Exit::Ok,

@@ -214,7 +214,7 @@ mod tests {
     fn silent(address: &str) -> ProbeResult {
         let failure = ProbeFailure {
             why: "nobody".to_owned(),
-            refused: false,
+            rejected: false,
             other_cluster: false,
         };
         ProbeResult {

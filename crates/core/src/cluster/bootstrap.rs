@@ -37,7 +37,7 @@ pub(crate) struct ProbeResult {
 pub(crate) struct ProbeFailure {
     pub why: String,
     /// Whether the handshake was rejected.
-    pub refused: bool,
+    pub rejected: bool,
     /// Whether the handshake was rejected because the nodes belong to different clusters.
     pub other_cluster: bool,
 }
@@ -52,7 +52,7 @@ pub(crate) enum Decision {
     /// Send a join request to the member at this address.
     Join(String),
     /// Fail, because waiting would not help. The message says how to fix the problem.
-    Refused(String),
+    Rejected(String),
     /// Fail, because another node has different cluster settings. The fields are that node's
     /// address and settings.
     Disagrees(String, Bytes),
@@ -87,7 +87,7 @@ pub(crate) fn decide(
 type Step = Result<(), Decision>;
 
 fn reject(what: String) -> Step {
-    Err(Decision::Refused(what))
+    Err(Decision::Rejected(what))
 }
 
 /// Fails if another running node has the same id as this node.
@@ -160,15 +160,15 @@ fn join_existing(own: &NodeInfo, config: &BootstrapConfig, found: &[Found<'_>]) 
 /// Fails if an address rejected the handshake. This check comes after the check for an existing
 /// cluster, because another member may still admit this node.
 fn check_rejection(probes: &[ProbeResult]) -> Step {
-    let refused = probes.iter().find_map(|probe| {
+    let rejected = probes.iter().find_map(|probe| {
         let failure = probe
             .info
             .as_ref()
             .err()
-            .filter(|failure| failure.refused)?;
+            .filter(|failure| failure.rejected)?;
         Some((&probe.address, &failure.why))
     });
-    match refused {
+    match rejected {
         Some((address, why)) => reject(format!("{address} rejected this node: {why}")),
         None => Ok(()),
     }

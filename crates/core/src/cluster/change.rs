@@ -40,7 +40,7 @@ impl<M: StateMachine> Membership<M> {
             let again = match &error {
                 ChangeError::NotLeader { .. } => true,
                 ChangeError::Timeout { .. } => change.is_idempotent(),
-                ChangeError::Refused { .. } => false,
+                ChangeError::Rejected { .. } => false,
             };
             let left = deadline - Instant::now();
             if !again || left <= POLL_INTERVAL || !access_check::passes(left).await {

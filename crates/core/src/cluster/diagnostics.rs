@@ -28,10 +28,10 @@ impl SearchReport<'_> {
     pub(crate) fn describe_probes(&self) -> String {
         let describe_one =
             |probe: &ProbeResult| format!("{}: {}", probe.address, self.describe_probe(probe));
-        let answers: Vec<String> = self.probes.iter().map(describe_one).collect();
-        match answers.is_empty() {
+        let responses: Vec<String> = self.probes.iter().map(describe_one).collect();
+        match responses.is_empty() {
             true => "no address of another node is known".to_owned(),
-            false => answers.join("; "),
+            false => responses.join("; "),
         }
     }
 
@@ -176,7 +176,7 @@ mod tests {
     fn silent() -> ProbeResult {
         let failure = ProbeFailure {
             why: "can't reach host3: refused".to_owned(),
-            refused: false,
+            rejected: false,
             other_cluster: false,
         };
         ProbeResult {
@@ -210,9 +210,9 @@ mod tests {
             follows: None,
             out_of_service: Some("page 7".to_owned()),
         };
-        let (answers, advice) = describe(&[probe_of(2, 2, Some(voter)), silent()]);
+        let (responses, advice) = describe(&[probe_of(2, 2, Some(voter)), silent()]);
         assert_eq!(
-            answers,
+            responses,
             format!(
                 "host2: node 2 votes for node 2 in term 4, its log is newer and ends with entry \
                  {last}, out of service: page 7; host3: can't reach host3: refused"
@@ -223,11 +223,12 @@ mod tests {
             "{advice}"
         );
 
-        let (answers, advice) = describe(&[probe_of(2, 20, None), probe_of(9, 9, None), silent()]);
-        assert!(answers.contains("is not the directory"), "{answers}");
+        let (responses, advice) =
+            describe(&[probe_of(2, 20, None), probe_of(9, 9, None), silent()]);
+        assert!(responses.contains("is not the directory"), "{responses}");
         assert!(
-            answers.contains("node 9, which is not a member"),
-            "{answers}"
+            responses.contains("node 9, which is not a member"),
+            "{responses}"
         );
         assert!(
             advice.contains("1 of 3 voters are responding and 2 are needed: start node 2 or 3"),
@@ -264,8 +265,8 @@ mod tests {
             follows: Some(node(3)),
             ..ElectionState::default()
         };
-        let (answers, advice) = describe(&[probe_of(2, 2, Some(follower)), silent()]);
-        assert!(answers.contains("node 2 follows node 3"), "{answers}");
+        let (responses, advice) = describe(&[probe_of(2, 2, Some(follower)), silent()]);
+        assert!(responses.contains("node 2 follows node 3"), "{responses}");
         assert!(
             advice.contains("node 3 is the leader but its messages do not arrive here"),
             "{advice}"

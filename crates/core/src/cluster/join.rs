@@ -107,7 +107,7 @@ impl<M: StateMachine> Membership<M> {
             Some(_) => self.raft.form(members).await,
             None => Err("this node was started without a cluster id to propose".to_owned()),
         };
-        formed.map_err(|why| MemberError::Refused {
+        formed.map_err(|why| MemberError::Rejected {
             what: format!("failed to bootstrap the cluster: {why}"),
         })
     }
@@ -319,7 +319,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
 
     fn check_probed_cluster(&self, probes: &[ProbeResult]) -> Result<(), MemberError> {
         match detect_wrong_cluster(&self.membership.node_info(), &self.plan.join, probes) {
-            Some(what) => Err(MemberError::Refused { what }),
+            Some(what) => Err(MemberError::Rejected { what }),
             None => Ok(()),
         }
     }
@@ -332,7 +332,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
         let (node, own) = &self.plan.own;
         if known.directory != own.directory {
             let what = directory_mismatch_message(*node, known, own);
-            return Err(MemberError::Refused { what });
+            return Err(MemberError::Rejected { what });
         }
         let promoted =
             !self.plan.voter || self.membership.state.metadata.borrow().members.votes(*node);
@@ -347,7 +347,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
         };
         let (membership, wait_max) = (self.membership, self.plan.wait_max);
         match membership.change(self.plan.change(pass), wait_max).await {
-            Err(MemberError::Refused { what }) if self.give_up_promotion(&what) => {}
+            Err(MemberError::Rejected { what }) if self.give_up_promotion(&what) => {}
             outcome => return outcome,
         }
         if !has_moved {
@@ -442,7 +442,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
             self.plan.address_count(),
             &probes,
         ) {
-            Decision::Refused(what) => Err(MemberError::Refused { what }),
+            Decision::Rejected(what) => Err(MemberError::Rejected { what }),
             Decision::Disagrees(address, settings) => Err(MemberError::Disagrees {
                 with: format!("the node at {address}"),
                 settings,
@@ -506,10 +506,10 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
                 self.accepted = true;
                 return Ok(());
             }
-            Ok(PeerResponse::Changed(Err(ChangeError::Refused { what }))) => {
+            Ok(PeerResponse::Changed(Err(ChangeError::Rejected { what }))) => {
                 return match self.give_up_promotion(&what) {
                     true => Ok(()),
-                    false => Err(MemberError::Refused { what }),
+                    false => Err(MemberError::Rejected { what }),
                 };
             }
             Ok(PeerResponse::Changed(Err(error))) => error.error().to_string(),

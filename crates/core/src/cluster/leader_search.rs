@@ -221,7 +221,7 @@ impl<M: StateMachine> Membership<M> {
             members: &members,
             probes,
         };
-        let answers = search.describe_probes();
+        let responses = search.describe_probes();
         let advice = if self.state.syncs.is_slow() {
             "this node's disk completes no sync; check the disk".to_owned()
         } else if self.raft.shared.is_outdated.load(Ordering::Relaxed) {
@@ -234,12 +234,12 @@ impl<M: StateMachine> Membership<M> {
                 tracing::warn!(
                     %node,
                     ?without,
-                    %answers,
+                    %responses,
                     %advice,
                     "this node is the leader, but a majority is not responding"
                 );
             }
-            _ => tracing::warn!(%node, ?without, %answers, %advice, "no leader found"),
+            _ => tracing::warn!(%node, ?without, %responses, %advice, "no leader found"),
         }
         period.logged = true;
         period.log_at = Instant::now() + without.min(LOG_INTERVAL_MAX);

@@ -57,20 +57,20 @@ enum Admission {
 fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, ChangeError> {
     let long = peer.raft.len().max(peer.http.len());
     if long > ADDRESS_BYTES_MAX {
-        return Err(ChangeError::refused(format!(
+        return Err(ChangeError::rejected(format!(
             "address of {long} bytes is too long: the limit is {ADDRESS_BYTES_MAX}"
         )));
     }
     if let Some(known) = members.peers.get(&node)
         && known.directory != peer.directory
     {
-        return Err(ChangeError::refused(directory_mismatch_message(
+        return Err(ChangeError::rejected(directory_mismatch_message(
             node, known, peer,
         )));
     }
     for (other, known) in members.peers.iter().filter(|(other, _)| **other != node) {
         if known.directory == peer.directory {
-            return Err(ChangeError::refused(format!(
+            return Err(ChangeError::rejected(format!(
                 "data directory {} belongs to node {other} at {known} and cannot also be used by \
                  node {node}: start it with node id {other}, or with an empty data directory",
                 peer.directory
@@ -90,7 +90,7 @@ fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, Chan
         }),
         None if holder.is_some() && holder != same_name => Err(address_in_use(holder, node, peer)),
         None if same_name.is_none() && members.peers.len() >= MEMBERS_MAX => {
-            Err(ChangeError::refused(format!(
+            Err(ChangeError::rejected(format!(
                 "the cluster already has the maximum of {MEMBERS_MAX} members"
             )))
         }
@@ -101,7 +101,7 @@ fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, Chan
 /// Returns the error for a node that claims another member's address.
 fn address_in_use(holder: Option<NodeId>, node: NodeId, peer: &Peer) -> ChangeError {
     let other = holder.map_or_else(String::new, |other| other.to_string());
-    ChangeError::refused(format!(
+    ChangeError::rejected(format!(
         "address {peer} belongs to node {other}: give node {node} another address, or remove \
          node {other} first"
     ))
@@ -134,7 +134,7 @@ impl<M: StateMachine> Membership<M> {
         };
         if let Some(as_voter) = checked_as {
             let admitted = self.service.admits(pass, as_voter).await;
-            admitted.map_err(ChangeError::refused)?;
+            admitted.map_err(ChangeError::rejected)?;
         }
         match admission {
             Admission::Replaces(other) => self.check_address_vacated(other, node, &peer).await?,
@@ -209,7 +209,7 @@ impl<M: StateMachine> Membership<M> {
             info.filter(same).and_then(|info| info.config)
         };
         match there {
-            Some(config) if config.peer.raft != peer.raft => Err(ChangeError::refused(format!(
+            Some(config) if config.peer.raft != peer.raft => Err(ChangeError::rejected(format!(
                 "node {node} is already running at {known} with data directory {}, which is also \
                  in use at {peer}: the directory was copied; stop one of the two nodes and \
                  delete its directory, then let it join with an empty directory and a new node id",
@@ -234,7 +234,7 @@ impl<M: StateMachine> Membership<M> {
         let info = self.node_info_at(&known.raft).await;
         let is_there = |info: &NodeInfo| info.directory == known.directory;
         if before == self.state.node || info.as_ref().is_some_and(is_there) {
-            return Err(ChangeError::refused(format!(
+            return Err(ChangeError::rejected(format!(
                 "node {before} is running at {known} with data directory {}, but the joining \
                  node uses data directory {}: give the joining node another node id",
                 known.directory, peer.directory
@@ -257,7 +257,7 @@ impl<M: StateMachine> Membership<M> {
         let removed = self.remove_member(before, lock).await;
         removed.map_err(|error| match error {
             // Too few other voters are responding at the moment, so a retry may succeed.
-            ChangeError::Refused { what } => {
+            ChangeError::Rejected { what } => {
                 tracing::warn!(node = %before, %what, "the node cannot rejoin yet");
                 ChangeError::Timeout {
                     waited: since.elapsed(),
@@ -272,7 +272,9 @@ impl<M: StateMachine> Membership<M> {
         self.finish_joint_consensus(&lock).await?;
         let members = self.raft.members();
         if !members.peers.contains_key(&node) {
-            return Err(ChangeError::refused(format!("node {node} is not a member")));
+            return Err(ChangeError::rejected(format!(
+                "node {node} is not a member"
+            )));
         }
         if members.votes(node) == votes {
             return Ok(());
@@ -359,7 +361,7 @@ impl<M: StateMachine> Membership<M> {
                     return shown.then_some(()).ok_or(ended);
                 }
                 Ok(ChangeOutcome::Busy) => tokio::time::sleep(POLL_INTERVAL).await,
-                Ok(ChangeOutcome::Refused(what)) => return Err(ChangeError::refused(what)),
+                Ok(ChangeOutcome::Rejected(what)) => return Err(ChangeError::rejected(what)),
                 Ok(ChangeOutcome::NotLeader(leader)) => {
                     return Err(ChangeError::NotLeader { leader });
                 }
@@ -389,7 +391,7 @@ impl<M: StateMachine> Membership<M> {
             self.ensure_leader()?;
             if !self.raft.members().peers.contains_key(&node) {
                 let what = format!("node {node} was removed in the meantime");
-                return Err(ChangeError::refused(what));
+                return Err(ChangeError::rejected(what));
             }
             if self.raft.follower(node).matched >= last {
                 return Ok(());
@@ -418,7 +420,7 @@ impl<M: StateMachine> Membership<M> {
         let target = members.voters.last().cloned().unwrap_or_default();
         let rest: BTreeSet<NodeId> = target.into_iter().filter(|id| *id != node).collect();
         if rest.is_empty() {
-            return Err(ChangeError::refused(format!(
+            return Err(ChangeError::rejected(format!(
                 "node {node} is the last voter: add another voter before removing it"
             )));
         }
@@ -433,7 +435,7 @@ impl<M: StateMachine> Membership<M> {
             }
             if Instant::now() >= until {
                 let all = rest.len();
-                return Err(ChangeError::refused(format!(
+                return Err(ChangeError::rejected(format!(
                     "without node {node} only {here} of {all} voters would be responding, too \
                      few for a quorum: remove the unresponsive voters first"
                 )));
@@ -475,14 +477,14 @@ mod tests {
         assert_eq!(admit(2, peer("c", 20)), Ok(Admission::Moved));
         assert_eq!(admit(2, peer("a", 20)), Ok(Admission::Replaces(node(1))));
         assert_eq!(admit(3, peer("c", 30)), Ok(Admission::New));
-        let refused = |id, peer: Peer, part: &str| {
+        let rejected = |id, peer: Peer, part: &str| {
             let error = admit(id, peer).unwrap_err().error().to_string();
             assert!(error.contains(part), "{error}");
         };
-        refused(2, peer("b", 21), "remove node 2 from the cluster");
-        refused(3, peer("c", 20), "belongs to node 2");
-        refused(3, peer("b", 30), "address b belongs to node 2");
-        refused(3, peer(&"x".repeat(600), 30), "the limit is 512");
+        rejected(2, peer("b", 21), "remove node 2 from the cluster");
+        rejected(3, peer("c", 20), "belongs to node 2");
+        rejected(3, peer("b", 30), "address b belongs to node 2");
+        rejected(3, peer(&"x".repeat(600), 30), "the limit is 512");
     }
 
     #[test]
@@ -494,8 +496,11 @@ mod tests {
         for address in ["b", "c"] {
             assert_eq!(back(2, address), Ok(Admission::Rejoins(node(2))));
         }
-        let refused = back(2, "a").unwrap_err();
-        assert!(refused.contains("address a belongs to node 1"), "{refused}");
+        let rejected = back(2, "a").unwrap_err();
+        assert!(
+            rejected.contains("address a belongs to node 1"),
+            "{rejected}"
+        );
         assert_eq!(back(3, "c"), Ok(Admission::New));
     }
 

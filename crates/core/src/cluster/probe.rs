@@ -21,13 +21,13 @@ fn probe_failure(error: &OneShotError) -> ProbeFailure {
         error,
         OneShotError::Transport(TransportError::OtherCluster { .. })
     );
-    let refused = matches!(
+    let rejected = matches!(
         error,
         OneShotError::Transport(TransportError::Refused { .. })
     );
     ProbeFailure {
         why: error.to_string(),
-        refused: refused || other_cluster,
+        rejected: rejected || other_cluster,
         other_cluster,
     }
 }

@@ -44,7 +44,7 @@ impl<M: StateMachine> Membership<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Refused`] if there is such a cluster and this node can't rejoin it.
+    /// Returns [`MemberError::Rejected`] if there is such a cluster and this node can't rejoin it.
     pub(super) async fn find_former_cluster(
         &self,
         own: &Peer,
@@ -73,7 +73,7 @@ impl<M: StateMachine> Membership<M> {
                          member",
                         call.caller, call.cluster
                     );
-                    return Err(MemberError::Refused { what });
+                    return Err(MemberError::Rejected { what });
                 }
                 (Some(_), _) => {}
                 (None, Some(other)) => self.check_other_id(other.expected)?,
@@ -147,7 +147,7 @@ impl<M: StateMachine> Membership<M> {
              address; refusing to form a second cluster. To rejoin, start this node with \
              --node-id {expected}; to form a new cluster, choose another --node-id or address"
         );
-        Err(MemberError::Refused { what })
+        Err(MemberError::Rejected { what })
     }
 
     /// Records the address of a node that has introduced itself while this node has no cluster.

@@ -85,7 +85,7 @@ async fn propose<M: StateMachine>(
     let changed = writes.propose_internal(content, &[]);
     changed.await.map_err(|error| match error {
         WriteError::NotLeader { leader } => ChangeError::NotLeader { leader },
-        error if error.retry() == Retry::Useless => ChangeError::refused(error.to_string()),
+        error if error.retry() == Retry::Useless => ChangeError::rejected(error.to_string()),
         // A retry will detect whether the change was applied.
         _ => ChangeError::NotLeader { leader: None },
     })?;
@@ -95,7 +95,7 @@ async fn propose<M: StateMachine>(
             return Err(ChangeError::NotLeader { leader: None });
         }
         let what = "the cluster settings were changed concurrently: check them and retry";
-        return Err(ChangeError::refused(what));
+        return Err(ChangeError::rejected(what));
     }
     Ok(true)
 }

@@ -150,18 +150,18 @@ impl<M: StateMachine> Membership<M> {
 
     /// Validates the target `to`, or chooses a voter if `to` is `None`.
     fn successor(&self, to: Option<NodeId>) -> Result<NodeId, ChangeError> {
-        let refused = |what: String| Err(ChangeError::refused(what));
+        let rejected = |what: String| Err(ChangeError::rejected(what));
         match to {
-            Some(to) if self.state.upgrade.shuts_out(to) => refused(format!(
+            Some(to) if self.state.upgrade.shuts_out(to) => rejected(format!(
                 "node {to} can't be the leader until it is upgraded, because most voters are"
             )),
             Some(to) if self.raft.members().votes(to) => Ok(to),
-            Some(to) => refused(format!(
+            Some(to) => rejected(format!(
                 "node {to} is not a voter, and only a voter can be the leader"
             )),
             None => match self.raft.successor(|_| true) {
                 Some(to) => Ok(to),
-                None => refused("no other voter is available to become the leader".to_owned()),
+                None => rejected("no other voter is available to become the leader".to_owned()),
             },
         }
     }

@@ -382,7 +382,7 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Refused`] if this node already has a log, is not one of `members`, or
+    /// Returns [`MemberError::Rejected`] if this node already has a log, is not one of `members`, or
     /// has no genesis.
     pub async fn bootstrap(&self, members: BTreeMap<NodeId, Peer>) -> Result<(), MemberError> {
         self.inner.membership.form(members).await
@@ -395,7 +395,7 @@ impl<M: StateMachine> Member<M> {
     /// # Errors
     ///
     /// - [`MemberError::Settings`] if the plan is inconsistent.
-    /// - [`MemberError::Refused`] for a problem that waiting cannot resolve.
+    /// - [`MemberError::Rejected`] for a problem that waiting cannot resolve.
     /// - [`MemberError::Disagrees`] if this node's settings differ from the cluster's.
     /// - [`MemberError::Timeout`] after `wait_max`.
     ///
@@ -418,7 +418,7 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Refused`] if the id belongs to another directory, if the directory or
+    /// Returns [`MemberError::Rejected`] if the id belongs to another directory, if the directory or
     /// an address is still used by another id, or if the directory is also in use at its old
     /// address. Returns [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the change did
     /// not finish within `wait_max`. A retry resumes the change.
@@ -439,7 +439,7 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Refused`] if no voter, or too few responsive voters, would remain.
+    /// Returns [`MemberError::Rejected`] if no voter, or too few responsive voters, would remain.
     /// Returns [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the change did not finish
     /// within `wait_max`.
     pub async fn remove(&self, node: NodeId, wait_max: Duration) -> Result<(), MemberError> {
@@ -452,7 +452,7 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// As for [`remove`](Self::remove), and [`MemberError::Refused`] if `node` is not a member.
+    /// As for [`remove`](Self::remove), and [`MemberError::Rejected`] if `node` is not a member.
     pub async fn set_vote(
         &self,
         node: NodeId,
@@ -468,7 +468,7 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Refused`] if `to` cannot be the leader or no voter is available.
+    /// Returns [`MemberError::Rejected`] if `to` cannot be the leader or no voter is available.
     /// Returns [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the transfer did not
     /// finish within `wait_max`. The current leader then accepts requests again.
     pub async fn transfer(
@@ -486,7 +486,7 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Refused`] if the current settings are not `from`. Returns
+    /// Returns [`MemberError::Rejected`] if the current settings are not `from`. Returns
     /// [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the change did not finish within
     /// `wait_max`. It is safe to retry.
     pub async fn change_settings(
@@ -614,7 +614,7 @@ impl<M: StateMachine> Member<M> {
     /// # Errors
     ///
     /// Returns the state machine's error, which can be retried if the disk was full. Returns
-    /// [`MemberError::Refused`] if this node is out of service.
+    /// [`MemberError::Rejected`] if this node is out of service.
     pub async fn checkpoint(&self, now: bool) -> Result<Option<EntryId>, MemberError> {
         checkpoints::request(&self.inner.checkpoint_requests, now, self.inner.state.node).await
     }

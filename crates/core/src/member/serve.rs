@@ -211,7 +211,7 @@ async fn rejection(
             |what| PeerResponse::BatchWritten(vec![Err(WriteError::Unsupported { what })])
         }
         PeerRequest::Change { change, .. } if !change.needs_no_authorization(from) => {
-            |what| PeerResponse::Changed(Err(ChangeError::Refused { what }))
+            |what| PeerResponse::Changed(Err(ChangeError::Rejected { what }))
         }
         _ => return None,
     };

@@ -308,8 +308,8 @@ impl Transport for ChannelTransport {
         let (sender, far_receiver) = self.network.wire(self.node, to, lane);
         let (far_sender, receiver) = self.network.wire(to, self.node, lane);
         let arrival = (self.node, lane, link(far_sender, far_receiver));
-        let refused = |_| unreachable(to, io::ErrorKind::ConnectionRefused);
-        arrivals.send(arrival).await.map_err(refused)?;
+        let rejected = |_| unreachable(to, io::ErrorKind::ConnectionRefused);
+        arrivals.send(arrival).await.map_err(rejected)?;
         Ok(link(sender, receiver))
     }
 
@@ -467,10 +467,10 @@ mod tests {
         near.sender.send(Bytes::from_static(b"lost")).await.unwrap();
         let silence = tokio::time::timeout(Duration::from_secs(60), far.receiver.receive());
         assert!(silence.await.is_err(), "no frame should arrive");
-        let refused = a
+        let rejected = a
             .connect(Some(node(2)), &Peer::default(), Lane::Append)
             .await;
-        assert!(refused.is_err());
+        assert!(rejected.is_err());
         network.heal();
         assert!(far.receiver.receive().await.is_err());
         assert!(near.sender.send(Bytes::new()).await.is_err());
@@ -492,15 +492,15 @@ mod tests {
         let a = network.plug(node(1));
         let _b = network.plug_at(node(2), &peer("b", 20));
         let _twin = network.plug_at(node(2), &peer("c", 21));
-        let refused = |error| matches!(error, Some(TransportError::Refused { .. }));
-        for (id, at, is_refused) in [
+        let rejected = |error| matches!(error, Some(TransportError::Refused { .. }));
+        for (id, at, is_rejected) in [
             (Some(node(2)), peer("b", 20), false),
             (None, peer("c", 0), false),
             (Some(node(2)), peer("b", 21), true),
             (Some(node(3)), peer("b", 20), true),
         ] {
             let link = a.connect(id, &at, Lane::Client).await;
-            assert_eq!(refused(link.err()), is_refused, "{at:?}");
+            assert_eq!(rejected(link.err()), is_rejected, "{at:?}");
         }
     }
 

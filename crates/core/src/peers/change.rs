@@ -52,20 +52,20 @@ pub(crate) enum ChangeError {
     /// This node is not the leader, or is no longer the leader.
     NotLeader { leader: Option<NodeId> },
     /// The change is not allowed in the current state.
-    Refused { what: String },
+    Rejected { what: String },
     /// The change timed out, but may still take effect.
     Timeout { waited: Duration },
 }
 
 impl ChangeError {
-    pub(crate) fn refused(what: impl Into<String>) -> Self {
-        Self::Refused { what: what.into() }
+    pub(crate) fn rejected(what: impl Into<String>) -> Self {
+        Self::Rejected { what: what.into() }
     }
 
     pub(crate) fn error(self) -> MemberError {
         match self {
             Self::NotLeader { leader } => MemberError::NotLeader { leader },
-            Self::Refused { what } => MemberError::Refused { what },
+            Self::Rejected { what } => MemberError::Rejected { what },
             Self::Timeout { waited } => MemberError::Timeout { waited },
         }
     }

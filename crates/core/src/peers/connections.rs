@@ -313,7 +313,7 @@ fn check_size(bytes: usize) -> Result<(), PeerError> {
 fn check_response(node: NodeId, result: CallResult) -> CallResult {
     match result? {
         PeerResponse::Overloaded => Err(PeerError::Overloaded { node }),
-        PeerResponse::TooLarge { bytes } => Err(PeerError::AnswerTooLarge { node, bytes }),
+        PeerResponse::TooLarge { bytes } => Err(PeerError::ResponseTooLarge { node, bytes }),
         response => Ok(response),
     }
 }

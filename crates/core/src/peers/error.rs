@@ -48,7 +48,7 @@ pub enum PeerError {
     },
     /// The request was executed, but its response does not fit in a frame.
     #[error("the response from node {node} is too large to send ({bytes} bytes)")]
-    AnswerTooLarge {
+    ResponseTooLarge {
         /// The target node.
         node: NodeId,
         /// The size of the response in bytes.
@@ -73,7 +73,7 @@ impl PeerError {
             Self::Unreachable { .. } | Self::Overloaded { .. } | Self::Stopped => Retry::Safe,
             Self::Lost { .. }
             | Self::Timeout { .. }
-            | Self::AnswerTooLarge { .. }
+            | Self::ResponseTooLarge { .. }
             | Self::Mismatch { .. } => Retry::Ambiguous,
             Self::TooLarge { .. } => Retry::Useless,
         }

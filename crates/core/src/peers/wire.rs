@@ -297,8 +297,8 @@ mod tests {
         assert_eq!(encode_response(ages), b"\x01\x09\x11\x01\x02\x03\x04");
         let applied = encode_response(PeerResponse::Applied(None));
         assert_eq!(applied, b"\x01\x09\x10\x00");
-        let refusal = encode_response(PeerResponse::Lease(None));
-        assert_eq!(refusal, b"\x01\x09\x0e\x00");
+        let rejection = encode_response(PeerResponse::Lease(None));
+        assert_eq!(rejection, b"\x01\x09\x0e\x00");
         let write = |key| {
             encode_request(PeerRequest::Write {
                 request: request.clone(),
@@ -475,8 +475,8 @@ mod tests {
             encode_response(PeerResponse::Repair(Ok(()))),
             b"\x01\x09\x09\x00"
         );
-        let refused = PeerResponse::Repair(Err("x".to_owned()));
-        assert_eq!(encode_response(refused), b"\x01\x09\x09\x01\x01x");
+        let rejected = PeerResponse::Repair(Err("x".to_owned()));
+        assert_eq!(encode_response(rejected), b"\x01\x09\x09\x01\x01x");
         assert_eq!(encode_response(PeerResponse::Withdrawn), b"\x01\x09\x0a");
         let error_bytes = |error_bytes| encode_response(PeerResponse::Changed(Err(error_bytes)));
         let leader = None;
@@ -485,7 +485,7 @@ mod tests {
             b"\x01\x09\x07\x01\x00\x00"
         );
         assert_eq!(
-            error_bytes(ChangeError::refused("x")),
+            error_bytes(ChangeError::rejected("x")),
             b"\x01\x09\x07\x01\x01\x01x"
         );
         let waited = Duration::new(5, 6);

@@ -38,7 +38,7 @@ pub(crate) enum ChangeOutcome {
     /// This node is not the leader.
     NotLeader(Option<NodeId>),
     /// The change is invalid.
-    Refused(String),
+    Rejected(String),
 }
 
 /// The leader's view of another member.
@@ -248,7 +248,7 @@ fn outcome(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
         ) => ChangeOutcome::Busy,
         ClientWriteError::ChangeMembershipError(error) => {
-            ChangeOutcome::Refused(format!("invalid membership change: {error}"))
+            ChangeOutcome::Rejected(format!("invalid membership change: {error}"))
         }
         ClientWriteError::PreconditionFailed(_) => ChangeOutcome::NotLeader(None),
     }

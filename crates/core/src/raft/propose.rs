@@ -174,12 +174,12 @@ mod tests {
     fn raft_errors_map_to_proposal_errors() {
         type RaftResult = Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError>;
         let of = |result: RaftResult| outcome(result).unwrap_err();
-        let refused = |to| of(Ok(Err(ClientWriteError::ForwardToLeader(to))));
+        let rejected = |to| of(Ok(Err(ClientWriteError::ForwardToLeader(to))));
         assert_eq!(
-            refused(forward(Some(2))),
+            rejected(forward(Some(2))),
             ProposalError::NotLeader(NodeId::new(2))
         );
-        assert_eq!(refused(forward(None)), ProposalError::NotLeader(None));
+        assert_eq!(rejected(forward(None)), ProposalError::NotLeader(None));
         let discarded = Ok(Err(ClientWriteError::LogEntryDiscarded(forward(Some(2)))));
         assert_eq!(of(discarded), ProposalError::Discarded);
         let (sender, dropped) = oneshot::channel();

@@ -369,7 +369,7 @@ impl<M: StateMachine> Applier<M> {
                     }
                     Content::Requests { items } | Content::DatabaseRequests { items, .. } => {
                         let (origin, sequence) = (envelope.origin, envelope.sequence);
-                        let mut settled = CommandOutcome::Refused;
+                        let mut settled = CommandOutcome::Rejected;
                         if let Some(early) = self.take_early(database, entry.id)? {
                             prepared.keys = self.record_early(entry.id, &items, &early);
                             settled = CommandOutcome::Part;
@@ -468,7 +468,7 @@ impl<M: StateMachine> Applier<M> {
                 CommandOutcome::Replies(self.outcomes(plan, recorded, items, id, replies))
             }
             Applied::Accepted => CommandOutcome::Accepted,
-            Applied::Refused => CommandOutcome::Refused,
+            Applied::Refused => CommandOutcome::Rejected,
             Applied::Part => CommandOutcome::Part,
         };
         let expired = |mut keys: Keys| {
@@ -506,7 +506,7 @@ impl<M: StateMachine> Applier<M> {
         let outcome = |(reply, key_outcome)| match key_outcome {
             KeyOutcome::Executed => Ok(Done::now(reply, id)),
             KeyOutcome::Replayed { at, reply } => self.state.replayed(at, reply.as_ref()),
-            KeyOutcome::Refused(error) => Err(error),
+            KeyOutcome::Rejected(error) => Err(error),
         };
         replies
             .into_iter()

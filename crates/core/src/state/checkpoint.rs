@@ -64,13 +64,13 @@ impl<M: StateMachine> Checkpointer<M> {
     /// Fails if the state is not trusted (invariant 2).
     fn ensure_trusted(&self) -> Result<(), MemberError> {
         let trust = self.state.trust.borrow();
-        let refused = |what| Err(MemberError::Refused { what });
+        let rejected = |what| Err(MemberError::Rejected { what });
         match trust.fault() {
-            Some(fault) => refused(format!(
+            Some(fault) => rejected(format!(
                 "cannot checkpoint an untrusted state: {}",
                 fault.why
             )),
-            None if !trust.may_respond() => refused(
+            None if !trust.may_respond() => rejected(
                 "cannot checkpoint until this node's state has been compared with the other nodes"
                     .to_owned(),
             ),

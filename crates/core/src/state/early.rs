@@ -152,7 +152,7 @@ impl<M: StateMachine> LocalState<M> {
                 let done = replies.into_iter().map(|reply| Ok(Done::now(reply, id)));
                 (kept, CommandOutcome::Replies(done.collect()))
             }
-            Applied::Refused => (None, CommandOutcome::Refused),
+            Applied::Refused => (None, CommandOutcome::Rejected),
             Applied::Part => (None, CommandOutcome::Part),
             Applied::Accepted => unreachable!("the leader of this mode executes nothing"),
         };

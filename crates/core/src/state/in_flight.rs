@@ -46,7 +46,7 @@ pub(crate) enum CommandOutcome<R> {
     /// The command was applied, and the held replies can be sent.
     Accepted,
     /// The command was rejected on every node.
-    Refused,
+    Rejected,
     /// A later part decides the outcome.
     Part,
 }
@@ -259,7 +259,7 @@ impl<Q, R> InFlight<Q, R> {
         if matches!(settled, CommandOutcome::Part) || origin != self.origin {
             return;
         }
-        let done = !matches!(settled, CommandOutcome::Refused);
+        let done = !matches!(settled, CommandOutcome::Rejected);
         let Some(command) = self.take(sequence, done) else {
             return;
         };
@@ -269,7 +269,7 @@ impl<Q, R> InFlight<Q, R> {
         match settled {
             CommandOutcome::Replies(outcomes) => command.applied(outcomes, id),
             CommandOutcome::Accepted => command.accepted(id),
-            CommandOutcome::Refused => command.fail(&WriteError::NotDone),
+            CommandOutcome::Rejected => command.fail(&WriteError::NotDone),
             CommandOutcome::Part => unreachable!("handled above"),
         }
     }
@@ -416,7 +416,7 @@ mod tests {
         let Base::Open(mut dependent) = table.after_newest() else {
             panic!("the command should be in flight");
         };
-        table.settle(origin(1), 1, id(), CommandOutcome::Refused);
+        table.settle(origin(1), 1, id(), CommandOutcome::Rejected);
         assert_eq!(outcome(&mut waits), Some(Err(WriteError::NotDone)));
         assert_eq!(dependent.try_recv(), Ok(false));
     }

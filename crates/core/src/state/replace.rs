@@ -37,7 +37,7 @@ pub(crate) struct Replacer<M: StateMachine> {
     replaced: AtomicU64,
 }
 
-fn refused(what: String) -> MachineError {
+fn rejected(what: String) -> MachineError {
     MachineError::new(std::io::Error::other(what), Retry::Safe)
 }
 
@@ -68,12 +68,12 @@ impl<M: StateMachine> Replacer<M> {
     pub(crate) fn admit(&self, end: &AppliedState) -> Result<(), MachineError> {
         if !self.state.trust.borrow().needs_replacement() {
             let node = self.state.node;
-            return Err(refused(format!("node {node} does not need a repair")));
+            return Err(rejected(format!("node {node} does not need a repair")));
         }
         let durable = self.state.machine.durable().id;
         if end.id < durable {
             let what = "the repair snapshot is older than this node's durable position";
-            return Err(refused(what.to_owned()));
+            return Err(rejected(what.to_owned()));
         }
         Ok(())
     }
@@ -104,7 +104,7 @@ impl<M: StateMachine> Replacer<M> {
             self.catch_up().await.map_err(|error| self.failed(error))?;
         }
         if is_overtaken {
-            return Err(refused(OVERTAKEN.to_owned()));
+            return Err(rejected(OVERTAKEN.to_owned()));
         }
         self.replaced.fetch_add(1, Ordering::Relaxed);
         state.update_trust(TrustEvent::Replaced);

@@ -86,7 +86,7 @@ impl<M: StateMachine> Batcher<M> {
                 Some(KeyOutcome::Replayed { at, reply }) => {
                     reply_to(client, self.state.replayed(at, reply.as_ref()));
                 }
-                Some(KeyOutcome::Refused(error)) => {
+                Some(KeyOutcome::Rejected(error)) => {
                     rejected = true;
                     reply_to(client, Err(error));
                 }

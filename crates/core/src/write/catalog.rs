@@ -162,7 +162,7 @@ impl<M: StateMachine> Writes<M> {
                 let outcome: Result<Binding, CatalogError> = codec::decode(&reply?).ok()?;
                 Some(outcome.map(|binding| (binding, at)))
             }
-            KeyOutcome::Refused(error) => Some(Err(error.into())),
+            KeyOutcome::Rejected(error) => Some(Err(error.into())),
             KeyOutcome::Executed => None,
         }
     }

@@ -451,7 +451,7 @@ impl<M: StateMachine> Proposer<M> {
         };
         let mut proposals = VecDeque::new();
         let mut next = Some(sealed.body);
-        let mut refused = WriteError::NotDone;
+        let mut rejected = WriteError::NotDone;
         for sequence in first..=last {
             // A set takes effect only with its last part, so an incomplete set is definitely not
             // executed.
@@ -465,7 +465,7 @@ impl<M: StateMachine> Proposer<M> {
                 .has_room(pending * (body.len() as u64 + ENTRY_FRAME_BYTES))
             {
                 self.database.epochs.end(epoch).await;
-                (next, refused) = (None, WriteError::DiskFull);
+                (next, rejected) = (None, WriteError::DiskFull);
                 break;
             }
             let items = if sequence == last {
@@ -483,7 +483,7 @@ impl<M: StateMachine> Proposer<M> {
                 _ => self.next_part(epoch, &mut proposals).await,
             };
         }
-        let (database, cut) = (self.database.clone(), next.is_none().then_some(refused));
+        let (database, cut) = (self.database.clone(), next.is_none().then_some(rejected));
         let state = self.state.clone();
         let watch =
             async move { watch_proposals(&state, &database, (epoch, last), proposals, cut).await };
@@ -532,7 +532,7 @@ impl<M: StateMachine> Proposer<M> {
             let oldest = proposals
                 .front_mut()
                 .expect("the queue of proposals is not empty");
-            let refused = tokio::select! {
+            let rejected = tokio::select! {
                 biased;
                 () = raft.wait_for_leadership_loss(epoch.term) => true,
                 applied = oldest.applied() => {
@@ -540,7 +540,7 @@ impl<M: StateMachine> Proposer<M> {
                     applied.is_err()
                 }
             };
-            if refused {
+            if rejected {
                 self.database.epochs.end(epoch).await;
                 return None;
             }
@@ -591,8 +591,8 @@ async fn watch_proposals<M: StateMachine>(
     {
         state.in_flight.commit_delay.record_latency(begun.elapsed());
     }
-    if let Some(refused) = cut {
-        outcome = Err(refused);
+    if let Some(rejected) = cut {
+        outcome = Err(rejected);
     }
     // The apply worker responds to every command that it applies, so a command that is still in the
     // table was skipped.

@@ -274,7 +274,7 @@ impl<M: StateMachine> Writes<M> {
         let keys = self.state.keys.borrow();
         match key.and_then(|key| keys.check(self.state.key_limits, Some(key.known), key)) {
             Some(KeyOutcome::Replayed { at, reply }) => self.state.replayed(at, reply.as_ref()),
-            Some(KeyOutcome::Refused(reused @ WriteError::KeyReused)) => Err(reused),
+            Some(KeyOutcome::Rejected(reused @ WriteError::KeyReused)) => Err(reused),
             _ if is_early => Err(WriteError::Unknown {
                 cause: "a request with this key was committed, but isn't applied yet".to_owned(),
             }),
@@ -392,7 +392,7 @@ pub(super) fn call_error_to_write_error(error: &PeerError) -> WriteError {
         PeerError::TooLarge { bytes, limit_bytes } => WriteError::TooLarge { bytes, limit_bytes },
         PeerError::Lost { .. }
         | PeerError::Timeout { .. }
-        | PeerError::AnswerTooLarge { .. }
+        | PeerError::ResponseTooLarge { .. }
         | PeerError::Mismatch { .. } => WriteError::Unknown {
             cause: error.to_string(),
         },
@@ -422,7 +422,7 @@ mod tests {
                 cause: cause(),
             },
             PeerError::Timeout { node, waited },
-            PeerError::AnswerTooLarge { node, bytes: 1 },
+            PeerError::ResponseTooLarge { node, bytes: 1 },
             PeerError::Mismatch { node },
         ] {
             let outcome = call_error_to_write_error(&error);

@@ -42,7 +42,7 @@ impl Cluster {
 
 async fn assert_rejected(joining: JoinTask, part: &str) {
     let error = joining.await.unwrap().unwrap_err();
-    assert!(matches!(error, MemberError::Refused { .. }), "{error}");
+    assert!(matches!(error, MemberError::Rejected { .. }), "{error}");
     assert!(error.to_string().contains(part), "{error}");
 }
 

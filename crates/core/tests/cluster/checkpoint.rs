@@ -100,6 +100,9 @@ async fn checkpoint_is_retried_on_a_full_disk_and_quarantines_on_a_permanent_err
     *node.machine.checkpoint_fails.lock().unwrap() = Some(Retry::Useless);
     node.member.checkpoint(true).await.unwrap_err();
     assert!(node.member.status().out_of_service.is_some());
-    let refused = node.member.checkpoint(true).await.unwrap_err();
-    assert!(refused.to_string().contains("untrusted state"), "{refused}");
+    let rejected = node.member.checkpoint(true).await.unwrap_err();
+    assert!(
+        rejected.to_string().contains("untrusted state"),
+        "{rejected}"
+    );
 }

@@ -332,7 +332,7 @@ async fn comparison_triggers_the_repair_of_a_diverged_member() {
 /// Can reject links on the append lane, and can stall the first snapshot link after its header.
 #[derive(Clone)]
 struct LinkFilter {
-    appends_refused: Arc<AtomicBool>,
+    appends_rejected: Arc<AtomicBool>,
     held: watch::Sender<bool>,
     first: Arc<AtomicBool>,
 }
@@ -366,7 +366,7 @@ impl Transport for Gated {
         peer: &Peer,
         lane: Lane,
     ) -> Result<Link, TransportError> {
-        if lane == Lane::Append && self.gate.appends_refused.load(Ordering::Acquire) {
+        if lane == Lane::Append && self.gate.appends_rejected.load(Ordering::Acquire) {
             return Err(TransportError::Closed);
         }
         let mut link = self.transport.connect(node, peer, lane).await?;
@@ -393,7 +393,7 @@ impl Transport for Gated {
 async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, LinkFilter, NodeId) {
     let mut cluster = Cluster::unformed(0, Style::Statement, settings, 1).await;
     let gate = LinkFilter {
-        appends_refused: Arc::default(),
+        appends_rejected: Arc::default(),
         held: watch::channel(held).0,
         first: Arc::new(AtomicBool::new(true)),
     };
@@ -408,7 +408,7 @@ async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, L
     cluster.agreed(1).await;
     let faulty = others(&cluster, leader.id)[0];
     cluster.network.cut(leader.id, faulty.id);
-    gate.appends_refused.store(true, Ordering::Release);
+    gate.appends_rejected.store(true, Ordering::Release);
     leader.push("b").await.unwrap();
     faulty.member.distrust(&sqlrep_core::MachineError::new(
         std::io::Error::other("a page is damaged"),
@@ -428,7 +428,7 @@ async fn a_repaired_state_may_be_ahead_of_raft() {
     repaired(faulty).await;
     assert_eq!(faulty.machine.lines(), ["a", "b"]);
     faulty.member.checkpoint(true).await.unwrap();
-    gate.appends_refused.store(false, Ordering::Release);
+    gate.appends_rejected.store(false, Ordering::Release);
     cluster.leader().await.push("c").await.unwrap();
     assert_eq!(cluster.agreed(3).await, ["a", "b", "c"]);
     faulty.member.checkpoint(true).await.unwrap();
@@ -449,7 +449,7 @@ async fn repair_overtaken_by_a_snapshot_is_dropped() {
     }
     leader.member.checkpoint(true).await.unwrap();
     until("purged", || leader.member.status().purged.is_some()).await;
-    gate.appends_refused.store(false, Ordering::Release);
+    gate.appends_rejected.store(false, Ordering::Release);
     until("installed", || {
         faulty.member.status().out_of_service.is_none()
     })

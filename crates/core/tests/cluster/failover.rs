@@ -77,7 +77,7 @@ async fn leader_that_is_merely_silent_keeps_the_full_timeouts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusals_seen_by_a_minority_do_not_depose_the_leader() {
+async fn rejections_seen_by_a_minority_do_not_depose_the_leader() {
     let lab = Lab::form((3, 0), 1, |id, traits| traits.sees_refusals = id == 2).await;
     let term = lab.node(1).member.status().term;
     lab.cut(1, 2);

@@ -23,9 +23,9 @@ async fn unforwarded_write_on_a_follower_fails_with_the_leader_id() {
     let leader = cluster.leader().await.id;
     cluster.agreed(0).await;
     let follower = cluster.nodes.iter().find(|node| node.id != leader).unwrap();
-    let refused = follower.push("a").await.unwrap_err();
+    let rejected = follower.push("a").await.unwrap_err();
     let leader = Some(leader);
-    assert_eq!(refused, WriteError::NotLeader { leader });
+    assert_eq!(rejected, WriteError::NotLeader { leader });
 }
 
 #[tokio::test(start_paused = true)]
@@ -33,10 +33,10 @@ async fn rejection_by_the_leader_is_returned_unchanged() {
     let cluster = Cluster::form(3, Style::Statement).await;
     cluster.leader().await;
     for node in &cluster.nodes {
-        let refused = node.send("two\nlines").await.unwrap_err();
+        let rejected = node.send("two\nlines").await.unwrap_err();
         assert!(
-            matches!(refused, WriteError::Unsupported { .. }),
-            "{refused}"
+            matches!(rejected, WriteError::Unsupported { .. }),
+            "{rejected}"
         );
     }
 }

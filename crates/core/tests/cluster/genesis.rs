@@ -82,11 +82,11 @@ async fn node_without_a_valid_genesis_cannot_bootstrap() {
     let cluster = Cluster::unformed(1, Style::Statement, Settings::default(), 1).await;
     let nameless = cluster.start_without_genesis(2).await;
     let members = BTreeMap::from([(node(2), Cluster::peer(2))]);
-    let refused = nameless.bootstrap(members).await.unwrap_err();
+    let rejected = nameless.bootstrap(members).await.unwrap_err();
     assert!(
-        refused.to_string().contains("without a cluster id"),
-        "{refused}"
+        rejected.to_string().contains("without a cluster id"),
+        "{rejected}"
     );
-    let refused = cluster.start_zero(3).await.err().unwrap();
-    assert!(refused.to_string().contains("cluster id 0"), "{refused}");
+    let rejected = cluster.start_zero(3).await.err().unwrap();
+    assert!(rejected.to_string().contains("cluster id 0"), "{rejected}");
 }

@@ -468,9 +468,9 @@ impl StateMachine for List {
         match self.style {
             Style::Statement => {
                 let mut replies = Vec::new();
-                let refused = self.internal_error.load(Ordering::Acquire);
+                let rejected = self.internal_error.load(Ordering::Acquire);
                 for (position, line) in new.into_iter().enumerate() {
-                    let skipped = refused || command.skip.get(position).is_some_and(|skip| *skip);
+                    let skipped = rejected || command.skip.get(position).is_some_and(|skip| *skip);
                     if !skipped {
                         lines.push(line);
                     }

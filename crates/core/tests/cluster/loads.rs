@@ -65,8 +65,11 @@ async fn load_continues_on_a_new_leader() {
         let next = cluster.followers(old.id)[0];
         let transfer = old.member.transfer(Some(next.id), 10 * SECOND);
         transfer.await.unwrap();
-        let refused = old.load_part(2, &chunks[3..]).await.unwrap_err();
-        assert!(matches!(refused, WriteError::NotLeader { .. }), "{refused}");
+        let rejected = old.load_part(2, &chunks[3..]).await.unwrap_err();
+        assert!(
+            matches!(rejected, WriteError::NotLeader { .. }),
+            "{rejected}"
+        );
         until("the target is the leader", || {
             next.member.role() == Role::Leader
         })

@@ -90,7 +90,7 @@ fn voters(node: &Node) -> Vec<u64> {
 
 fn assert_rejected(outcome: Result<(), MemberError>, part: &str) {
     let error = outcome.unwrap_err();
-    assert!(matches!(error, MemberError::Refused { .. }), "{error}");
+    assert!(matches!(error, MemberError::Rejected { .. }), "{error}");
     assert!(error.to_string().contains(part), "{error}");
 }
 

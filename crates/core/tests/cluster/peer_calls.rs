@@ -81,22 +81,22 @@ async fn calls_above_the_limit_are_rejected_immediately() {
         let from = from.clone();
         tokio::spawn(async move { from.call_peer(to, request("slow"), 60 * SECOND).await })
     });
-    let (mut completed, mut refused) = (0, 0);
+    let (mut completed, mut rejected) = (0, 0);
     for call in calls.collect::<Vec<_>>() {
         match call.await.unwrap() {
             Ok(_) => completed += 1,
-            Err(PeerError::Overloaded { .. }) => refused += 1,
+            Err(PeerError::Overloaded { .. }) => rejected += 1,
             Err(error) => panic!("{error}"),
         }
     }
     assert!(
         (3..=7).contains(&completed),
-        "{completed} completed, {refused} rejected"
+        "{completed} completed, {rejected} rejected"
     );
-    assert_eq!(completed + refused, 20);
+    assert_eq!(completed + rejected, 20);
     let large = Bytes::from(vec![0; Lane::Client.frame_bytes_max()]);
-    let refused = from.call_peer(to, large, SECOND).await.unwrap_err();
-    assert_eq!(refused.retry(), Retry::Useless, "{refused}");
+    let rejected = from.call_peer(to, large, SECOND).await.unwrap_err();
+    assert_eq!(rejected.retry(), Retry::Useless, "{rejected}");
 }
 
 /// Waits until `wanted` requests are queued at `node`.
@@ -196,8 +196,8 @@ async fn leader_honors_the_deadline_of_a_forwarded_write() {
     let short = stuck.write("short", 2 * SECOND);
     let long = stuck.write("long", 45 * SECOND);
     waiting(stuck.leader(), 2).await;
-    let refused = short.await.unwrap().unwrap_err();
-    assert_eq!(refused.retry(), Retry::Safe, "{refused}");
+    let rejected = short.await.unwrap().unwrap_err();
+    assert_eq!(rejected.retry(), Retry::Safe, "{rejected}");
     assert!(began.elapsed() <= 2 * SECOND, "{:?}", began.elapsed());
     assert_eq!(stuck.leader().member.status().waiting, 1);
     tokio::time::sleep_until(began + 40 * SECOND).await;

@@ -456,8 +456,8 @@ async fn deposed_leader_returns_no_unconfirmed_reply() {
         assert_eq!(unconfirmed.retry(), Retry::Safe, "{unconfirmed}");
         let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
         while via.send("b").await.is_err() {}
-        let refused = old.show().await.unwrap_err();
-        assert_eq!(refused.retry(), Retry::Safe, "{refused}");
+        let rejected = old.show().await.unwrap_err();
+        assert_eq!(rejected.retry(), Retry::Safe, "{rejected}");
         cluster.network.heal();
         cluster.agreed(2).await;
         let new = cluster.leader().await;
@@ -560,8 +560,8 @@ async fn index_of_another_cluster_is_rejected() {
                 at_least: Some((cluster, at.index)),
                 ..within(SECOND)
             };
-            let refused = node.member.permit(level, of(theirs)).await.unwrap_err();
-            assert_eq!(refused, ReadError::OtherCluster { ours, theirs });
+            let rejected = node.member.permit(level, of(theirs)).await.unwrap_err();
+            assert_eq!(rejected, ReadError::OtherCluster { ours, theirs });
             node.member.permit(level, of(ours)).await.unwrap();
         }
     }

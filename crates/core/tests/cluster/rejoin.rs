@@ -98,14 +98,14 @@ async fn no_second_cluster_is_formed_while_the_first_has_no_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_called_but_learns_no_address_refuses_to_start() {
+async fn a_node_that_is_called_but_learns_no_address_rejects_to_start() {
     let error = start_empty(&mut Cluster::empty(), 1, Some(1)).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("second cluster") && error.contains("--join"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_with_a_random_id_refuses_to_start_at_the_address_of_a_member() {
+async fn a_node_with_a_random_id_rejects_to_start_at_the_address_of_a_member() {
     let mut cluster = without_first_node(true, 5 * SECOND).await;
     cluster.settings.node_id_is_random = true;
     let error = start_empty(&mut cluster, 8, Some(1)).await.unwrap_err();

@@ -199,8 +199,8 @@ async fn partitioned_leader_grants_no_reservation() {
 async fn reservation_is_unsupported_without_speculative_execution() {
     let cluster = Cluster::form(1, Style::Statement).await;
     let leader = cluster.leader().await;
-    let refused = leader.member.reserve(None, SECOND).await.err();
-    assert!(matches!(refused, Some(WriteError::Unsupported { .. })));
+    let rejected = leader.member.reserve(None, SECOND).await.err();
+    assert!(matches!(rejected, Some(WriteError::Unsupported { .. })));
     leader.push("a").await.unwrap();
 }
 
@@ -226,7 +226,7 @@ async fn key_determines_whether_a_commit_took_effect() {
     assert_eq!(request("late").await, None);
     let mut late = reserve(leader).await;
     push(&mut late, "b").await.unwrap();
-    let refused = late.commit_keyed(Some(&key("late")), 5 * SECOND).await;
-    assert_eq!(refused.err(), Some(WriteError::KeyReused));
+    let rejected = late.commit_keyed(Some(&key("late")), 5 * SECOND).await;
+    assert_eq!(rejected.err(), Some(WriteError::KeyReused));
     assert_eq!(cluster.agreed(2).await, ["a", "asked"]);
 }

@@ -129,18 +129,18 @@ async fn leadership_lost_and_regained_at_once_mixes_no_epochs() {
             outcomes.push(write.await.unwrap());
         }
         let lines = cluster.agreed(1).await;
-        let (mut done, mut refused) = (0, 0);
+        let (mut done, mut rejected) = (0, 0);
         for (n, outcome) in outcomes {
             let times = lines.iter().filter(|line| **line == n.to_string()).count();
             match outcome.map_err(|error| error.retry()) {
                 Ok(_) => done += usize::from(times == 1),
                 Err(Retry::Ambiguous) => assert!(times <= 1),
-                Err(_) => refused += usize::from(times == 0),
+                Err(_) => rejected += usize::from(times == 0),
             }
         }
         assert!(
-            done + refused > 300 && done > 50 && refused > 0,
-            "{done}, {refused}"
+            done + rejected > 300 && done > 50 && rejected > 0,
+            "{done}, {rejected}"
         );
     }
 }

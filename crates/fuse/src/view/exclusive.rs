@@ -47,7 +47,7 @@ impl<I: Index> View<I> {
         self.seat.leave();
         let result = match entered {
             Err(Error::Busy | Error::Outdated) => {
-                self.turn.record_refusal(clock(), self.pages.base());
+                self.turn.record_rejection(clock(), self.pages.base());
                 Err(Error::Busy)
             }
             other => other,

@@ -238,7 +238,7 @@ impl<I: Index> View<I> {
             match self.reserve() {
                 Ok(()) => {}
                 Err(Error::Busy | Error::Outdated) => {
-                    self.turn.record_refusal(clock(), self.pages.base());
+                    self.turn.record_rejection(clock(), self.pages.base());
                     if is_first {
                         self.end();
                     }

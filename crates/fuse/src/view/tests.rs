@@ -259,8 +259,8 @@ fn a_reader_keeps_its_state_and_drops_its_cache_only_after_another_commit() {
     assert!(!reader.begin());
     writer.commit(2).unwrap();
     assert_eq!(reader.read(2).unwrap(), 1);
-    let refused = reader.lock(WRITE, Lock::Exclusive);
-    assert!(matches!(refused, Err(Error::Busy)));
+    let rejected = reader.lock(WRITE, Lock::Exclusive);
+    assert!(matches!(rejected, Err(Error::Busy)));
     reader.end();
 
     // The retry gets the writer first, and returns it once it turns out to be a read.

@@ -21,20 +21,20 @@ const STALLED_PATIENCE_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Turn {
-    refused: Option<Instant>,
+    rejected: Option<Instant>,
     /// The newest state at the last refusal.
     state: Option<State>,
     is_stalled: bool,
 }
 
 impl Turn {
-    pub(super) fn record_refusal(&mut self, now: Instant, state: Option<State>) {
-        (self.refused, self.state) = (Some(now), state);
+    pub(super) fn record_rejection(&mut self, now: Instant, state: Option<State>) {
+        (self.rejected, self.state) = (Some(now), state);
     }
 
     /// Returns how long a transaction that begins `now` waits for the writer, if it does.
     pub(super) fn patience(&mut self, now: Instant, is_writing: bool) -> Option<Duration> {
-        let pause = self.refused.take().map(|refused| now - refused);
+        let pause = self.rejected.take().map(|rejected| now - rejected);
         match pause.filter(|pause| *pause < PAUSE_MAX) {
             Some(pause) if self.is_stalled => Some(pause.min(STALLED_PATIENCE_MAX)),
             Some(_) => Some(PATIENCE),
@@ -64,7 +64,7 @@ mod tests {
         };
         assert_eq!(turn.patience(start, false), None);
         let mut retry = |pause, before, after| {
-            turn.record_refusal(start, Some(state(before)));
+            turn.record_rejection(start, Some(state(before)));
             let patience = turn.patience(start + Duration::from_millis(pause), false);
             turn.record_wait(false, state(after));
             patience.map(|patience| patience.as_millis())

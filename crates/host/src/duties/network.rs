@@ -44,18 +44,18 @@ pub async fn enter_cluster<M: StateMachine>(
     plan: BootstrapPlan,
     awaits_calls: bool,
 ) -> Result<JoinOutcome, MemberError> {
-    let refused = |what| MemberError::Refused { what };
+    let rejected = |what| MemberError::Rejected { what };
     let entered = tokio::select! {
         biased;
         entered = Box::pin(rivals.member.join_or_bootstrap(plan)) => entered,
-        mode = wait_for_other_mode(&rivals.tcp), if awaits_calls => Err(refused(format!(
+        mode = wait_for_other_mode(&rivals.tcp), if awaits_calls => Err(rejected(format!(
             "this node's cluster uses {mode} mode; start the node in that mode. If you are \
              changing the mode, a node of the old cluster is still running; stop it"
         ))),
-        reason = rivals.wait_for_reason() => return Err(refused(rivals.stop(reason).await)),
+        reason = rivals.wait_for_reason() => return Err(rejected(rivals.stop(reason).await)),
     };
     // The nodes that a recovery left behind may be a majority of the old cluster.
-    rivals.check_start().await.map_err(refused)?;
+    rivals.check_start().await.map_err(rejected)?;
     if entered.is_ok() {
         rivals.tcp.announce_entered();
     }

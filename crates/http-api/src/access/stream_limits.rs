@@ -46,7 +46,7 @@ impl Streams {
         let share = |all: usize| (all / SERVER_SHARES).clamp(1, Semaphore::MAX_PERMITS);
         let (slots_max, bytes) = (
             share(options.connections_max),
-            share(options.answers_bytes_max),
+            share(options.responses_bytes_max),
         );
         Arc::new(Self {
             slots: Shares::new(slots_max),

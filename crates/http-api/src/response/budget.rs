@@ -27,7 +27,7 @@ pub(crate) fn reserve(budget: &Arc<MemoryBudget>, body: Vec<u8>) -> Result<Bytes
 /// the request, which has `request_bytes`, is in memory at the same time.
 pub(crate) fn name_limit(error: ApiError, options: &Options, request_bytes: usize) -> ApiError {
     let left = options.traffic_bytes_max.saturating_sub(request_bytes);
-    let limit = options.answers_bytes_max.min(left);
+    let limit = options.responses_bytes_max.min(left);
     match error {
         ApiError::ResponseMemoryFull { bytes } if bytes > limit => {
             ApiError::ResponseTooLarge { bytes, limit }

@@ -39,14 +39,14 @@ async fn a_body_that_exceeds_a_whole_budget_is_too_large() {
 async fn a_response_that_exceeds_a_whole_budget_names_the_limit() {
     let value = "x".repeat(100_000);
     let long_query = format!("[\"{value}\"]");
-    for (answers_bytes_max, traffic_bytes_max, query, status) in [
+    for (responses_bytes_max, traffic_bytes_max, query, status) in [
         (90_000, 900_000, "[\"x\"]", 400),
         (900_000, 90_000, "[\"x\"]", 400),
         (900_000, 150_000, "[\"x\"]", 200),
         (900_000, 150_000, long_query.as_str(), 400),
     ] {
         let options = Options {
-            answers_bytes_max,
+            responses_bytes_max,
             traffic_bytes_max,
             ..Options::default()
         };

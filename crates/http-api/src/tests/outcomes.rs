@@ -83,7 +83,7 @@ async fn write_error_reports_whether_the_outcome_is_unknown() {
 }
 
 #[tokio::test]
-async fn read_errors_are_reported_as_refused() {
+async fn read_errors_are_reported_as_rejected() {
     for (error, status) in [
         (ReadError::NotLeader { leader: None }, 503),
         (ReadError::Stale, 200),
@@ -222,7 +222,7 @@ async fn admin_errors_use_rqlite_messages() {
             500,
             "stepdown: node not found in cluster\n",
         ),
-        (AdminError::Refused("no".into()), 500, "stepdown: no\n"),
+        (AdminError::Rejected("no".into()), 500, "stepdown: no\n"),
     ] {
         let mock = Mock {
             admin: Err(error),

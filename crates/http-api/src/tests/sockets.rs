@@ -298,7 +298,7 @@ async fn total_size_of_large_responses_is_limited() {
     let mut mock = Mock::reading(vec![large()]);
     mock.write = Ok(sqlrep_service::mock::response_with(vec![large()]));
     let options = Options {
-        answers_bytes_max: 40 << 20,
+        responses_bytes_max: 40 << 20,
         ..Options::default()
     };
     let (mock, server) = start_with(mock, options).await;

@@ -39,7 +39,7 @@ impl Backups {
         wait_max: Duration,
     ) -> Result<(), AdminError> {
         let Some(shared) = &self.continuous else {
-            return Err(AdminError::Refused(NO_BACKUP.to_owned()));
+            return Err(AdminError::Rejected(NO_BACKUP.to_owned()));
         };
         let until = Instant::now() + wait_max;
         loop {
@@ -50,7 +50,7 @@ impl Backups {
             }
             if left.is_zero() {
                 return Err(match status.failing {
-                    Some(why) => AdminError::Refused(why),
+                    Some(why) => AdminError::Rejected(why),
                     None => AdminError::Timeout(wait_max),
                 });
             }
@@ -78,7 +78,7 @@ impl Backups {
         };
         match peer::call_leader(&self.member, leader, &request, wait_max + RETRY_INTERVAL).await {
             Ok(PeerResponse::BackedUp(status)) => Ok(status),
-            Ok(PeerResponse::Rejected(why)) => Err(AdminError::Refused(why)),
+            Ok(PeerResponse::Rejected(why)) => Err(AdminError::Rejected(why)),
             // The leader is unreachable or slow. The caller retries if time remains.
             _ => Ok(shared.wait_until_stored(index, true, Duration::ZERO).await),
         }

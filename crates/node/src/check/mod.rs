@@ -165,7 +165,7 @@ fn identity(
         Ok(None) => {
             let Err(error) = check_no_data(disk) else {
                 let path = directory.display();
-                return Err(NodeError::refused(format!(
+                return Err(NodeError::rejected(format!(
                     "{path} is not a sqlrep data directory: it has no identity file; specify \
                      the directory that the node uses as --data-dir"
                 )));

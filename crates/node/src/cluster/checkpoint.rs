@@ -17,7 +17,7 @@ const ATTEMPTS_MAX: u32 = 100;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 fn incomplete(cause: impl std::fmt::Display) -> AdminError {
-    AdminError::Refused(format!(
+    AdminError::Rejected(format!(
         "the checkpoint doesn't include the last writes: {cause}"
     ))
 }

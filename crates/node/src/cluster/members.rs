@@ -66,9 +66,9 @@ impl Members {
             wait_max,
         )
         .await;
-        match response.map_err(|error| AdminError::Refused(error.to_string()))? {
+        match response.map_err(|error| AdminError::Rejected(error.to_string()))? {
             PeerResponse::Address(address) => Ok(address),
-            _ => Err(AdminError::Refused(format!(
+            _ => Err(AdminError::Rejected(format!(
                 "node {} sent an unexpected response",
                 node.name()
             ))),

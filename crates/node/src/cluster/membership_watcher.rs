@@ -18,7 +18,7 @@ pub enum JoinState {
     /// The node belongs to a cluster.
     Entered,
     /// The node cannot join a cluster, for the given reason.
-    Refused(String),
+    Rejected(String),
 }
 
 /// Updates this node when the cluster's ID, members or settings change.
@@ -107,7 +107,7 @@ pub(crate) async fn join_cluster(
     match entered {
         Ok(how) => tracing::info!(?how, "this node is a cluster member"),
         Err(error) => {
-            state.send_replace(JoinState::Refused(describe_join_error(&settings, &error)));
+            state.send_replace(JoinState::Rejected(describe_join_error(&settings, &error)));
             return;
         }
     }

@@ -33,6 +33,6 @@ fn admin_error(error: MemberError) -> AdminError {
     match error {
         MemberError::NotLeader { .. } => AdminError::NoLeader,
         MemberError::Timeout { waited } => AdminError::Timeout(waited),
-        other => AdminError::Refused(other.to_string()),
+        other => AdminError::Rejected(other.to_string()),
     }
 }

@@ -37,7 +37,7 @@ const MEANINGS: [(ProblemKind, &str); 2] = [
 ];
 
 pub(crate) struct Secrets {
-    door: Option<Arc<dyn JoinAuthorizer>>,
+    join_authorizer: Option<Arc<dyn JoinAuthorizer>>,
     backup: Option<Arc<dyn Store>>,
     problems: Lock<Vec<Problem>>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Secrets {
 impl Secrets {
     pub(crate) fn new(options: &NodeOptions) -> Self {
         let secrets = Self {
-            door: options.door.clone(),
+            join_authorizer: options.join_authorizer.clone(),
             backup: options.backup.as_ref().map(|it| it.store.clone()),
             problems: Lock::default(),
         };
@@ -63,10 +63,10 @@ impl Secrets {
     pub(crate) fn fingerprints(&self) -> [Option<u64>; 2] {
         // Any audience will do, because the hash of a proof proves nothing.
         let proof = self
-            .door
+            .join_authorizer
             .as_ref()
             .zip(NodeId::new(1))
-            .map(|(door, to)| door.prove(to));
+            .map(|(join_authorizer, to)| join_authorizer.prove(to));
         [
             proof.filter(|it| !it.is_empty()).map(|it| xxh3_64(&it)),
             self.keyring().map(|it| it.state().fingerprint),
@@ -82,7 +82,7 @@ impl Secrets {
 
     /// `inspector` checks the files, because this task runs on Raft's thread.
     pub(crate) async fn compare(self: Arc<Self>, peers: Peers, inspector: Arc<LazyWorker>) {
-        while self.door.is_some() || self.keyring().is_some() {
+        while self.join_authorizer.is_some() || self.keyring().is_some() {
             tokio::time::sleep(INTERVAL).await;
             let secrets = self.clone();
             let own = match inspector.submit(move || secrets.fingerprints()).await {

@@ -53,13 +53,13 @@ impl SettingsChanges {
         wait_max: Duration,
     ) -> Result<Values, AdminError> {
         let from = self.peers.member.status().settings;
-        let rejected = |error: NodeError| AdminError::Refused(error.to_string());
+        let rejected = |error: NodeError| AdminError::Rejected(error.to_string());
         let current = ClusterSettings::decode(&from).map_err(rejected)?;
         let mut changed = current.with(values).map_err(rejected)?;
         let differences = changed.differences(&current);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
             let (name, stands) = (&fixed.name, &fixed.stands);
-            return Err(AdminError::Refused(format!(
+            return Err(AdminError::Rejected(format!(
                 "{name} is {stands} and cannot be changed after the cluster is formed"
             )));
         }
@@ -69,14 +69,14 @@ impl SettingsChanges {
         let names = differences.iter().map(|one| &*one.name);
         for switch in names.filter(|name| SWITCHES.contains(name)) {
             let checked = self.peers.check_members_support_switch(switch, wait_max);
-            checked.await.map_err(AdminError::Refused)?;
+            checked.await.map_err(AdminError::Rejected)?;
         }
         if current.backup_retention.is_none() && changed.backup_retention.is_some() {
             let checked = match current.is_loading() {
                 true => self.peers.check_members_support_retention(),
                 false => self.peers.survey_retention(wait_max).await.map(drop),
             };
-            checked.map_err(AdminError::Refused)?;
+            checked.map_err(AdminError::Rejected)?;
         }
         if !differences.is_empty() {
             changed.mark_reconfigured();
@@ -101,7 +101,7 @@ impl SettingsChanges {
         wait_max: Duration,
     ) -> Result<(), AdminError> {
         let member = &self.peers.member;
-        let rejected = |error: NodeError| AdminError::Refused(error.to_string());
+        let rejected = |error: NodeError| AdminError::Rejected(error.to_string());
         let values = Values::from([(DEFAULT_ALIASES.to_owned(), alias.to_owned())]);
         loop {
             let from = member.status().settings;
@@ -133,7 +133,7 @@ impl SettingsChanges {
             .map_err(|_| AdminError::NoLeader)?;
         let catalog = member.catalog().borrow().clone();
         (settings.check_aliases_against(|name| catalog.find(name).is_some()))
-            .map_err(AdminError::Refused)
+            .map_err(AdminError::Rejected)
     }
 }
 
@@ -154,7 +154,7 @@ impl SettingOptions {
         let wanted = identity.settings.with(named)?;
         let differences = wanted.differences(&identity.settings);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
-            return Err(NodeError::refused(format!(
+            return Err(NodeError::rejected(format!(
                 "the cluster setting {} is {} and can't be changed to {}: it is fixed when a \
                  cluster is formed",
                 fixed.name, fixed.stands, fixed.asked

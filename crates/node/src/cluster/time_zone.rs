@@ -6,7 +6,7 @@ use crate::settings::{LOCAL_TIME, switch_rules};
 
 /// Returns whether `options` leave the time zone to the machine. A simulated node has no machine.
 pub(crate) fn leaves_time_zone_open(options: &NodeOptions) -> bool {
-    options.surroundings.is_none() && !options.cluster_settings.contains_key(LOCAL_TIME)
+    options.platform.is_none() && !options.cluster_settings.contains_key(LOCAL_TIME)
 }
 
 /// Returns whether all founders adopt the zone of the genesis entry. An earlier release would stop.

@@ -7,7 +7,7 @@ use sqlrep_env::Env;
 use std::sync::Arc;
 
 pub(crate) fn platform(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError> {
-    match &options.surroundings {
+    match &options.platform {
         Some(Platform { disk, env, .. }) => Ok((disk.clone(), env.clone())),
         None => {
             let (disk, mut env) = (Arc::new(RealDisk::open(&options.directory)?), Env::real());
@@ -27,7 +27,7 @@ pub(crate) fn check_options(options: &NodeOptions, identity: &Identity) -> Resul
     if let Some(asked) = options.node_id
         && asked.name() != identity.node.name()
     {
-        return Err(NodeError::refused(format!(
+        return Err(NodeError::rejected(format!(
             "this data directory belongs to node {}, not {asked}; start it with --node-id {} or \
              choose another --data-dir",
             identity.node, identity.node
@@ -36,7 +36,7 @@ pub(crate) fn check_options(options: &NodeOptions, identity: &Identity) -> Resul
     if let Some(asked) = options.mode
         && asked != identity.mode
     {
-        return Err(NodeError::refused(format!(
+        return Err(NodeError::rejected(format!(
             "this data directory uses {} mode, not {asked}; the mode of a cluster cannot be \
              changed in place. To restore its backup in the other mode, see docs/modes.md",
             identity.mode

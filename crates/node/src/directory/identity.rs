@@ -58,7 +58,7 @@ impl Identity {
 
     fn from_file(file: IdentityFile) -> Result<Self, NodeError> {
         if file.is_hosted() {
-            return Err(NodeError::refused(
+            return Err(NodeError::rejected(
                 "this data directory belongs to a program that uses the crate sqlrep-host; open it \
                  with that program, or choose another --data-dir",
             ));

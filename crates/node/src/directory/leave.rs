@@ -64,7 +64,7 @@ pub(crate) fn former_members(
         return Ok(Vec::new());
     }
     let damaged = || {
-        NodeError::refused(format!(
+        NodeError::rejected(format!(
             "the file {REJOIN} in the data directory is damaged; start this node with --join, or \
              delete the file to form a new cluster"
         ))

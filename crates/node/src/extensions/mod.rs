@@ -38,12 +38,12 @@ pub(crate) fn open(
     if let Some(identity) = Identity::load(disk)? {
         check_options(options, &identity)?;
     }
-    let parent = match options.surroundings {
+    let parent = match options.platform {
         None => Some(&options.directory),
         Some(_) => options.scratch_directory.as_ref(),
     };
     let parent = parent.ok_or_else(|| {
-        NodeError::refused("a node with a custom platform needs scratch_directory for extensions")
+        NodeError::rejected("a node with a custom platform needs scratch_directory for extensions")
     })?;
     let files = load(&options.extensions, parent, &mut functions)?;
     match replaced_functions(&functions) {
@@ -53,7 +53,7 @@ pub(crate) fn open(
             "extensions replace functions of SQLite; an index that uses one of them becomes \
              inconsistent if a node writes to it with another version of the function"
         ),
-        Err(error) => return Err(NodeError::refused(error.to_string())),
+        Err(error) => return Err(NodeError::rejected(error.to_string())),
     }
     Ok((functions, files))
 }

@@ -59,7 +59,7 @@ impl PageService {
     ) -> Result<Self, NodeError> {
         check_mode(mounts.storage.mode)?;
         let node_stop = node_stop.upgrade().filter(|stop| !*stop.borrow());
-        let node_stop = node_stop.ok_or_else(|| NodeError::refused("the node is stopping"))?;
+        let node_stop = node_stop.ok_or_else(|| NodeError::rejected("the node is stopping"))?;
         let member = &mounts.peers.member;
         let alarm = member.panic_alarm();
         let (in_use, unused) = oneshot::channel();
@@ -73,7 +73,7 @@ impl PageService {
         };
         let board = options.board.clone().map(attach).transpose();
         let board = board
-            .map_err(|error| NodeError::refused(format!("failed to write the board: {error}")))?;
+            .map_err(|error| NodeError::rejected(format!("failed to write the board: {error}")))?;
         if let Some(board) = board {
             let stopping = stop.subscribe();
             let (member, boards) = (mounts.peers.member.clone(), mounts.reader.boards.clone());
@@ -168,7 +168,7 @@ impl PageService {
 pub(crate) fn check_mode(mode: Mode) -> Result<(), NodeError> {
     match mode {
         Mode::Page => Ok(()),
-        Mode::Statement => Err(NodeError::refused(
+        Mode::Statement => Err(NodeError::rejected(
             "a mount requires page mode, but this cluster uses statement mode",
         )),
     }

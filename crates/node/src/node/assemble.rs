@@ -146,7 +146,7 @@ fn factory(
         ),
         scratch: ScratchSpace {
             store: opened.store.clone(),
-            directory: match options.surroundings {
+            directory: match options.platform {
                 None => Some(options.directory.clone()),
                 Some(_) => options.scratch_directory.clone(),
             },

@@ -17,7 +17,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns [`NodeError::Refused`] in statement mode, or if the board can't be written.
+    /// Returns [`NodeError::Rejected`] in statement mode, or if the board can't be written.
     pub fn page_service(&self, options: PageServiceOptions) -> Result<PageService, NodeError> {
         let database = &self.service.database;
         let mounts = (self.service.extras.mounts).of(&database.peers, &database.storage);
@@ -28,7 +28,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns [`NodeError::Refused`] in statement mode.
+    /// Returns [`NodeError::Rejected`] in statement mode.
     #[doc(hidden)]
     pub fn named_mounts(&self) -> Result<NamedMounts, NodeError> {
         NamedMounts::new(&self.service, self.pages_stop.downgrade())

@@ -52,11 +52,11 @@ impl Node {
     /// [discard](crate::directory::discard) its directory and start it in that mode.
     #[must_use]
     pub fn required_mode(&self) -> Option<Mode> {
-        let is_refused = matches!(*self.join_state.borrow(), JoinState::Refused(_));
+        let is_rejected = matches!(*self.join_state.borrow(), JoinState::Rejected(_));
         let log = self.log.state();
         let is_empty = log.last.is_none() && log.vote.is_none_or(|vote| vote.term.0 == 0);
         let mode = self.service.peers.tcp.as_ref()?.other_mode()?;
-        mode.parse().ok().filter(|_| is_refused && is_empty)
+        mode.parse().ok().filter(|_| is_rejected && is_empty)
     }
 
     /// Returns the interface for reads and writes.
@@ -87,14 +87,14 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns [`NodeError::Refused`] with the reason if the node cannot join.
+    /// Returns [`NodeError::Rejected`] with the reason if the node cannot join.
     pub async fn entered(&self) -> Result<(), NodeError> {
         let mut join_state = self.join_state.clone();
         let decided = join_state.wait_for(|now| *now != JoinState::Waiting).await;
         match decided.as_deref() {
-            Ok(JoinState::Refused(what)) => Err(NodeError::refused(what.clone())),
+            Ok(JoinState::Rejected(what)) => Err(NodeError::rejected(what.clone())),
             Ok(_) => Ok(()),
-            Err(_) => Err(NodeError::refused("the node has stopped")),
+            Err(_) => Err(NodeError::rejected("the node has stopped")),
         }
     }
 
@@ -117,7 +117,7 @@ impl Node {
         tokio::time::timeout(wait_max, serve)
             .await
             .unwrap_or_else(|_| {
-                Err(NodeError::refused(format!(
+                Err(NodeError::rejected(format!(
                     "the node is not ready after {wait_max:?}"
                 )))
             })

@@ -104,7 +104,7 @@ impl MountedDatabase {
     ///
     /// # Errors
     ///
-    /// Returns [`NodeError::Refused`] if the node is stopping, or if the board can't be written.
+    /// Returns [`NodeError::Rejected`] if the node is stopping, or if the board can't be written.
     pub fn serve(self, options: PageServiceOptions) -> Result<PageService, NodeError> {
         PageService::start(self.mounts, &self.stop, options)
     }

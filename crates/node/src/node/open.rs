@@ -147,7 +147,7 @@ fn identity(
     let setting_options = SettingOptions::reconcile(&named, &mut identity)?;
     identity.switches.extend(applied_retention);
     if let Some(name) = identity.settings.unsupported_switch(options.rules_max) {
-        return Err(NodeError::refused(format!(
+        return Err(NodeError::rejected(format!(
             "the cluster setting {name} needs version {} of the execution rules, but rules_max is \
              {}",
             switch_rules(name).number(),
@@ -169,7 +169,7 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
     let settings = settings.with(&named)?;
     // A transport supplied by the application expects exactly the ID that the application
     // configured.
-    let network = options.surroundings.as_ref().map(|own| &own.network);
+    let network = options.platform.as_ref().map(|own| &own.network);
     let has_links = matches!(network, Some(Net::Links(_)));
     let new = IdentityFile::generate(&*env.entropy, options.new_name(), has_links);
     Ok(Identity {

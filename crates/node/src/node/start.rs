@@ -91,10 +91,13 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
             NamedTracker::start(&opened.store),
         )
     });
-    let authorizer = options.door.clone().map(|door| Authorizer {
-        node: opened.identity.node,
-        door,
-    });
+    let authorizer = options
+        .join_authorizer
+        .clone()
+        .map(|join_authorizer| Authorizer {
+            node: opened.identity.node,
+            join_authorizer,
+        });
     let takes_time_zone = opened.identity.cluster.0 == 0 && leaves_time_zone_open(&options);
     let handler = Arc::new(PeerHandler::new(authorizer, takes_time_zone));
     let parts = parts(&options, &opened, &network, handler.clone());
@@ -215,7 +218,7 @@ fn run(
     spawn(Box::pin(service.named_services.clone().close_unbound()));
     spawn(Box::pin(service.named_services.clone().purge_expired()));
     // A simulation has one SQLite, and its injected faults must not be spent on this task.
-    if options.surroundings.is_none() {
+    if options.platform.is_none() {
         spawn(check_indexes(&service));
     }
     spawn(Box::pin(extras.feed.clone().run()));
@@ -319,7 +322,7 @@ fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> Result<Bootstrap
 
 /// Sets up the transport: TCP, unless the options supply a custom network.
 async fn network(options: &NodeOptions, opened: &Opened) -> Result<Network, NodeError> {
-    let custom_network = options.surroundings.as_ref().map(|own| &own.network);
+    let custom_network = options.platform.as_ref().map(|own| &own.network);
     let (tcp, transport, listened) = if let Some(Net::Links(links)) = custom_network {
         (None, links.clone(), options.raft_address.clone())
     } else {

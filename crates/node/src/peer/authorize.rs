@@ -30,16 +30,16 @@ struct Voucher {
 /// Issues this node's vouchers and checks those of other nodes.
 pub(crate) struct Authorizer {
     pub(crate) node: NodeId,
-    pub(crate) door: Arc<dyn JoinAuthorizer>,
+    pub(crate) join_authorizer: Arc<dyn JoinAuthorizer>,
 }
 
 impl Authorizer {
     /// See [`sqlrep_core::PeerService::voucher`].
     pub(crate) fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
         messages::encode(&Voucher {
-            proof: self.door.prove(to),
+            proof: self.join_authorizer.prove(to),
             pass: if with_pass {
-                self.door.pass()
+                self.join_authorizer.pass()
             } else {
                 Vec::new()
             },
@@ -50,7 +50,9 @@ impl Authorizer {
     pub(crate) async fn authorize(&self, from: NodeId, voucher: &[u8]) -> Result<(), String> {
         // A missing or malformed voucher proves nothing, but the authorizer may admit every node.
         let Voucher { proof, pass } = messages::decode(voucher).unwrap_or_default();
-        if self.door.verify(self.node, &proof) || self.door.admits(&pass, true).await.is_ok() {
+        if self.join_authorizer.verify(self.node, &proof)
+            || self.join_authorizer.admits(&pass, true).await.is_ok()
+        {
             return Ok(());
         }
         Err(format!(
@@ -153,7 +155,7 @@ mod tests {
     fn authorizer(id: u64, users: &'static str, pass: &'static str) -> Authorizer {
         Authorizer {
             node: node(id),
-            door: Arc::new(TestAuthorizer { users, pass }),
+            join_authorizer: Arc::new(TestAuthorizer { users, pass }),
         }
     }
 

@@ -421,7 +421,10 @@ mod tests {
             (SessionError::Ended(End::NodeStopped), b"\x01\x05"),
             (SessionError::Ended(End::Statement), b"\x01\x06"),
             (SessionError::Ended(End::Failed(text())), b"\x01\x07\x01x"),
-            (SessionError::Ended(End::Refused(conflict)), b"\x01\x08\x06"),
+            (
+                SessionError::Ended(End::Rejected(conflict)),
+                b"\x01\x08\x06",
+            ),
             (SessionError::Ended(End::Unknown(text())), b"\x01\x09\x01x"),
             (SessionError::ReadOnly, b"\x02"),
             (

@@ -46,7 +46,7 @@ pub fn crashing_entry(directory: &Path) -> Result<Option<Suspect>, NodeError> {
 pub fn skip_entry(directory: &Path, index: LogIndex) -> Result<Suspect, NodeError> {
     let stopped = StoppedDirectory::read_only(directory)?;
     if stopped.identity.mode == Mode::Page {
-        return Err(NodeError::refused(
+        return Err(NodeError::rejected(
             "entries cannot be skipped in page mode, because they execute no SQL and later \
              entries build on their pages; restore a backup instead",
         ));
@@ -59,7 +59,7 @@ pub fn skip_entry(directory: &Path, index: LogIndex) -> Result<Suspect, NodeErro
         .position
         .is_some_and(|held| held.index >= index.0)
     {
-        return Err(NodeError::refused(format!(
+        return Err(NodeError::rejected(format!(
             "this node's database already contains entry {index}; an entry that was applied \
              successfully does not need to be skipped"
         )));
@@ -100,7 +100,7 @@ pub(crate) fn follow(
 fn requests(entry: &Entry) -> Result<Vec<Request>, NodeError> {
     let index = entry.id.index;
     let body = entry.payload.requests().ok_or_else(|| {
-        NodeError::refused(format!(
+        NodeError::rejected(format!(
             "entry {index} contains no requests and cannot be skipped"
         ))
     })?;

@@ -53,7 +53,7 @@ pub fn force_new_cluster(directory: &Path) -> Result<Survivor, NodeError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(directory)?);
     let lock = disk.lock()?;
     let identity = Identity::load(&*disk)?;
-    let identity = identity.ok_or_else(|| NodeError::refused("the identity file is missing"))?;
+    let identity = identity.ok_or_else(|| NodeError::rejected("the identity file is missing"))?;
     let stopped = StoppedDirectory {
         disk,
         identity,
@@ -68,7 +68,7 @@ impl StoppedDirectory {
     pub(super) fn recover(&self) -> Result<Survivor, NodeError> {
         let (disk, identity) = (&self.disk, &self.identity);
         if identity.cluster.0 == 0 {
-            return Err(NodeError::refused(NOT_JOINED));
+            return Err(NodeError::rejected(NOT_JOINED));
         }
         let node = identity.node;
         let log = self.open_log()?;
@@ -79,9 +79,9 @@ impl StoppedDirectory {
         } = find_last_known(&log, identity, disk)?;
         let own = members.remove(&node).map(|member| member.peer);
         let peer =
-            own.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?;
+            own.ok_or_else(|| NodeError::rejected("this node is not a member of its cluster"))?;
         if !has_genesis(&log).map_err(log_error)? {
-            return Err(NodeError::refused(NOT_JOINED));
+            return Err(NodeError::rejected(NOT_JOINED));
         }
         mark_former_cluster(disk.clone(), identity.cluster).map_err(NodeError::database)?;
         let cluster = append_new_cluster(&log, node, peer, identity.cluster, &*self.env.entropy);

@@ -86,7 +86,7 @@ impl SkippedEntries {
 /// Returns the error for an invalid file. The node must not start, or it would apply the entries
 /// that must be skipped.
 fn unreadable(what: &str) -> NodeError {
-    NodeError::refused(format!(
+    NodeError::rejected(format!(
         "failed to read the file {FILE} in the data directory: {what}; copy the file from \
          another node"
     ))

@@ -28,7 +28,7 @@ impl StoppedDirectory {
         let lock = overlay.lock()?;
         let identity = Identity::load(&overlay)?.ok_or_else(|| {
             let path = directory.display();
-            NodeError::refused(format!(
+            NodeError::rejected(format!(
                 "{path} is not a sqlrep data directory: it has no identity file"
             ))
         })?;
@@ -58,11 +58,11 @@ impl StoppedDirectory {
         let is_held = held.last.is_some_and(|last| index <= last.index)
             && held.purged.is_none_or(|purged| index > purged.index);
         if !is_held {
-            return Err(NodeError::refused(format!("the log has no entry {index}")));
+            return Err(NodeError::rejected(format!("the log has no entry {index}")));
         }
         let read = wait(|done| log.read(index..index.next(), 0, done))?;
         let found = read.into_iter().next();
-        found.ok_or_else(|| NodeError::refused(format!("the log has no entry {index}")))
+        found.ok_or_else(|| NodeError::rejected(format!("the log has no entry {index}")))
     }
 }
 

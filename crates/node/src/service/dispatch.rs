@@ -86,13 +86,16 @@ impl PeerService for PeerHandler {
     }
 
     fn pass(&self) -> Bytes {
-        let pass = self.authorizer.as_ref().map(|own| own.door.pass());
+        let pass = self
+            .authorizer
+            .as_ref()
+            .map(|own| own.join_authorizer.pass());
         pass.unwrap_or_default().into()
     }
 
     async fn admits(&self, pass: Bytes, voter: bool) -> Result<(), String> {
         match &self.authorizer {
-            Some(authorizer) => authorizer.door.admits(&pass, voter).await,
+            Some(authorizer) => authorizer.join_authorizer.admits(&pass, voter).await,
             None => Ok(()),
         }
     }

@@ -66,7 +66,7 @@ const fn is_key_taken(error: &SessionError) -> bool {
     matches!(
         error,
         SessionError::Write(WriteError::KeyReused)
-            | SessionError::Ended(End::Refused(WriteError::KeyReused))
+            | SessionError::Ended(End::Rejected(WriteError::KeyReused))
     )
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn resolve(
 ) -> Result<Committed, SessionError> {
     let end = match settle(member, &key, WRITE_WAIT_MAX).await {
         Ok(Some(Recorded::Committed(at))) => End::Committed(Some(at)),
-        Ok(Some(Recorded::Failed)) => End::Refused(WriteError::Conflict),
+        Ok(Some(Recorded::Failed)) => End::Rejected(WriteError::Conflict),
         Ok(Some(Recorded::Nothing)) => {
             End::Unknown("the record of the COMMIT has expired".to_owned())
         }

@@ -49,7 +49,7 @@ pub(super) fn end_of(committed: &Result<Committed, SessionError>) -> Option<End>
         Err(SessionError::Write(WriteError::ReplyNotKept { at })) => End::Committed(Some(at.index)),
         Err(SessionError::Write(error)) => match error.retry() {
             Retry::Ambiguous => End::Unknown(error.to_string()),
-            Retry::Safe | Retry::Useless => End::Refused(error.clone()),
+            Retry::Safe | Retry::Useless => End::Rejected(error.clone()),
         },
         Err(other) => End::Failed(other.to_string()),
     })
@@ -72,7 +72,7 @@ mod tests {
         let unknown = of(WriteError::Unknown { cause }.into()).unwrap();
         assert_eq!(unknown.word(), "unknown");
         let conflict = of(WriteError::Conflict.into()).unwrap();
-        assert_eq!(conflict, End::Refused(WriteError::Conflict));
+        assert_eq!(conflict, End::Rejected(WriteError::Conflict));
         assert_eq!(of(SessionError::Ended(End::Total)), Some(End::Total));
         let failed = of(ReadError::Quarantined.into()).unwrap();
         assert_eq!(failed.word(), "failed");

@@ -127,7 +127,7 @@ impl ClusterSettings {
 
         if self.databases && !changed.databases {
             let what = format!("{DATABASES} can't be turned off");
-            return Err(NodeError::refused(what));
+            return Err(NodeError::rejected(what));
         }
         changed.check()?;
         Ok(changed)
@@ -229,7 +229,7 @@ fn with_sql_setting(
     };
     object.insert(name.to_owned(), value);
     serde_json::from_value(Value::Object(object))
-        .map_err(|error| NodeError::refused(format!("invalid {name} {text:?}: {error}")))
+        .map_err(|error| NodeError::rejected(format!("invalid {name} {text:?}: {error}")))
 }
 
 /// Returns the error for a `name` that is not among the `known` settings.
@@ -243,23 +243,24 @@ fn unknown_setting(name: &str, known: &Values) -> NodeError {
         true => format!("write it as {meant}"),
         false => format!("{SETTINGS_LIST} {}", known.join(", ")),
     };
-    NodeError::refused(format!("unknown cluster setting {name}; {advice}"))
+    NodeError::rejected(format!("unknown cluster setting {name}; {advice}"))
 }
 
 fn parse_number<T: FromStr>(name: &str, text: &str) -> Result<T, NodeError> {
     text.parse()
-        .map_err(|_| NodeError::refused(format!("invalid {name} {text:?}: expected a number")))
+        .map_err(|_| NodeError::rejected(format!("invalid {name} {text:?}: expected a number")))
 }
 
 fn parse_switch(name: &str, text: &str) -> Result<bool, NodeError> {
-    text.parse()
-        .map_err(|_| NodeError::refused(format!("invalid {name} {text:?}: expected true or false")))
+    text.parse().map_err(|_| {
+        NodeError::rejected(format!("invalid {name} {text:?}: expected true or false"))
+    })
 }
 
 fn check_aliases(text: String) -> Result<String, NodeError> {
     match text.len() <= ALIASES_BYTES_MAX && !text.contains(char::is_control) {
         true => Ok(text),
-        false => Err(NodeError::refused(format!(
+        false => Err(NodeError::rejected(format!(
             "invalid {DEFAULT_ALIASES}: expected names separated by commas, with at most \
              {ALIASES_BYTES_MAX} bytes and no control characters"
         ))),
@@ -269,7 +270,7 @@ fn check_aliases(text: String) -> Result<String, NodeError> {
 fn parse_voters(text: &str) -> Result<u8, NodeError> {
     match text.parse() {
         Ok(voters @ (0 | 3 | 5 | 7 | 9)) => Ok(voters),
-        _ => Err(NodeError::refused(format!(
+        _ => Err(NodeError::rejected(format!(
             "invalid {VOTERS} {text:?}: expected 3, 5, 7 or 9, or 0 to assign the votes by hand"
         ))),
     }
@@ -278,7 +279,7 @@ fn parse_voters(text: &str) -> Result<u8, NodeError> {
 fn parse_write_memory(text: &str) -> Result<u64, NodeError> {
     match text.parse() {
         Ok(bytes @ (0 | SQL_MEMORY_BYTES_MIN..)) => Ok(bytes),
-        _ => Err(NodeError::refused(format!(
+        _ => Err(NodeError::rejected(format!(
             "invalid {WRITE_MEMORY} {text:?}: expected at least {SQL_MEMORY_BYTES_MIN} bytes, or 0 \
              to derive it from the members' --memory"
         ))),

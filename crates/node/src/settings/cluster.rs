@@ -255,7 +255,7 @@ impl ClusterSettings {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
         let settings: Self = serde_json::from_slice(bytes)
-            .map_err(|error| NodeError::refused(format!("invalid cluster settings: {error}")))?;
+            .map_err(|error| NodeError::rejected(format!("invalid cluster settings: {error}")))?;
         settings.check()?;
         Ok(settings)
     }
@@ -266,24 +266,24 @@ impl ClusterSettings {
                 "invalid page_bytes {}: expected a power of two from 512 to 65536",
                 self.page_bytes
             );
-            return Err(NodeError::refused(what));
+            return Err(NodeError::rejected(what));
         }
         let bytes = self.request_bytes_max;
         if !(1024..=256 << 20).contains(&bytes) {
             let what = format!(
                 "invalid request_bytes_max {bytes}: expected a value from 1024 to 268435456"
             );
-            return Err(NodeError::refused(what));
+            return Err(NodeError::rejected(what));
         }
         let bytes = self.key_table_bytes;
         if !(64 << 10..=256 << 20).contains(&bytes) {
             let what = format!(
                 "invalid key_table_bytes {bytes}: expected a value from 65536 to 268435456"
             );
-            return Err(NodeError::refused(what));
+            return Err(NodeError::rejected(what));
         }
         self.sql
             .check()
-            .map_err(|error| NodeError::refused(error.to_string()))
+            .map_err(|error| NodeError::rejected(error.to_string()))
     }
 }

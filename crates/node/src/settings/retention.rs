@@ -60,7 +60,7 @@ impl FromStr for Retention {
         match sqlrep_env::parse_duration(text) {
             Ok(Duration::ZERO) => Ok(Self::FOREVER),
             Ok(period) => Ok(Self::limited_to(period)),
-            Err(_) => Err(NodeError::refused(format!(
+            Err(_) => Err(NodeError::rejected(format!(
                 "invalid {BACKUP_RETENTION} {text:?}: expected a duration such as 720h, or 0s to \
                  keep everything"
             ))),

@@ -201,7 +201,7 @@ async fn failing_function_fails_only_its_statement() {
 async fn startup_rejects_functions_in_statement_mode_and_built_in_names() {
     let directory = tempfile::tempdir().unwrap();
     let start = async |builder: TestNode| match Box::pin(builder.start()).await {
-        Err(error @ NodeError::Refused { .. }) => error.to_string(),
+        Err(error @ NodeError::Rejected { .. }) => error.to_string(),
         other => panic!("{:?}", other.map(|node| node.id())),
     };
     let statement = || {

@@ -25,7 +25,7 @@ pub(crate) fn options(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> NodeOp
         let (name, value) = ((*name).to_owned(), (*value).to_owned());
         options.cluster_settings.insert(name, value);
     }
-    options.surroundings = Some(Platform {
+    options.platform = Some(Platform {
         disk: Arc::new(disk.clone()) as Arc<dyn Disk>,
         network: Net::Links(Arc::new(MemoryNetwork::default().plug(node))),
         env: Env::real(),

@@ -122,7 +122,7 @@ impl<'r> StatementRunner<'r> {
     }
 
     fn rejection(&self, reason: &str) -> ScriptError {
-        ScriptError::Refused {
+        ScriptError::Rejected {
             line: self.line,
             statement: first_words(self.sql),
             reason: reason.to_owned(),

@@ -130,7 +130,7 @@ fn external_access_is_rejected_by_name_without_effect() {
         )
         .unwrap_err();
         assert!(
-            matches!(error, ScriptError::Refused { line: 3, .. }),
+            matches!(error, ScriptError::Rejected { line: 3, .. }),
             "{statement}: {error}"
         );
         assert!(error.to_string().contains(name), "{error}");

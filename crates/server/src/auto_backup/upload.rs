@@ -275,7 +275,7 @@ mod tests {
         node.execute(Request::execute(sql)).await.unwrap();
     }
 
-    async fn assert_refused(backup: &AutoBackup, node: &Node, file: &Path, owner: Owner) {
+    async fn assert_rejected(backup: &AutoBackup, node: &Node, file: &Path, owner: Owner) {
         let before = std::fs::read(file).unwrap();
         let error = backup.upload_if_changed(node, None).await.err().unwrap();
         let flag = format!("--backup-takeover={owner}");
@@ -309,10 +309,10 @@ mod tests {
 
         let owner = Owner::Cluster(first.status().cluster.0);
         let second = start(&directory.path().join("second")).await;
-        assert_refused(&backup, &second, &file, owner).await;
+        assert_rejected(&backup, &second, &file, owner).await;
         execute(&second, SCHEMA).await;
         execute(&second, "INSERT INTO t VALUES (1), (2), (7), (8)").await;
-        assert_refused(&backup, &second, &file, owner).await;
+        assert_rejected(&backup, &second, &file, owner).await;
 
         let takeover = backup.clone().with_takeover(vec![owner]);
         takeover.claim(&second).await.unwrap();
@@ -320,11 +320,11 @@ mod tests {
         let replaced = backup.upload_if_changed(&second, None).await.unwrap();
         assert!(replaced.is_some());
         let owner = Owner::Cluster(second.status().cluster.0);
-        assert_refused(&takeover, &first, &file, owner).await;
+        assert_rejected(&takeover, &first, &file, owner).await;
         // The former owner now has every row of the upload, but lacks the deletion.
         execute(&second, "DELETE FROM t WHERE v > 1").await;
         backup.upload_if_changed(&second, None).await.unwrap();
-        assert_refused(&backup, &first, &file, owner).await;
+        assert_rejected(&backup, &first, &file, owner).await;
         for node in [first, second] {
             Box::pin(node.stop()).await;
         }
@@ -384,9 +384,9 @@ mod tests {
         let node = start(&directory.path().join("node")).await;
         execute(&node, SCHEMA).await;
         execute(&node, "INSERT INTO t VALUES (1), (7)").await;
-        assert_refused(&backup, &node, &file, Owner::Unknown).await;
+        assert_rejected(&backup, &node, &file, Owner::Unknown).await;
         execute(&node, "INSERT INTO t VALUES (2), (3)").await;
-        assert_refused(&backup, &node, &file, Owner::Unknown).await;
+        assert_rejected(&backup, &node, &file, Owner::Unknown).await;
         execute(&node, "DELETE FROM t WHERE v = 7").await;
         assert_eq!(backup.upload_if_changed(&node, None).await.unwrap(), None);
         execute(&node, "DELETE FROM t").await;

@@ -56,7 +56,7 @@ struct Notice {
     /// Addresses of the other voters that the node saw in its last round.
     others: Vec<String>,
     /// Whether the node has found a difference.
-    refuses: bool,
+    rejects: bool,
 }
 
 /// The result of one round of visits.
@@ -74,7 +74,7 @@ enum Verdict {
     Start(Role),
     Wait(String),
     Differ(String),
-    Refuse(String),
+    Reject(String),
 }
 
 /// Waits until this node's role is known.
@@ -133,18 +133,18 @@ async fn run_rounds(
         own.others = round.voters.keys().cloned().collect();
         if let Some((found, reason)) = &difference {
             // Each node that exits must tell its operator why, so none leaves before all know.
-            let all_know = round.voters.values().all(|other| other.refuses);
+            let all_know = round.voters.values().all(|other| other.rejects);
             if all_know || found.elapsed() >= LINGER_MAX {
                 return Err(reason.clone());
             }
         } else {
             match round.verdict(&own) {
                 Verdict::Start(role) => return Ok(role),
-                Verdict::Refuse(reason) => return Err(reason),
+                Verdict::Reject(reason) => return Err(reason),
                 Verdict::Differ(reason) => {
                     let reason =
                         reason + &parts.explain(round.voters.values().map(|it| &*it.sketch));
-                    (own.refuses, difference) = (true, Some((Instant::now(), reason)));
+                    (own.rejects, difference) = (true, Some((Instant::now(), reason)));
                 }
                 Verdict::Wait(why) if since.elapsed() >= options.enter_wait_max => {
                     return Err(format!(
@@ -245,7 +245,7 @@ impl Round {
                        no snapshot and there is no --bootstrap-expect with --join";
             return match own.joins {
                 true => wait(why.to_owned()),
-                false => Verdict::Refuse(why.to_owned()),
+                false => Verdict::Reject(why.to_owned()),
             };
         }
         let named = all().flat_map(|one| one.others.iter().chain([&one.address]));
@@ -287,10 +287,10 @@ impl Round {
                 let (address, origin) = (address.clone(), origin.clone());
                 Verdict::Start(Role::Join { address, origin })
             }
-            Some(_) => Verdict::Refuse(format!(
+            Some(_) => Verdict::Reject(format!(
                 "the node at {address} has already taken over different data. {advice}"
             )),
-            None => Verdict::Refuse(format!(
+            None => Verdict::Reject(format!(
                 "the node at {address} has started without rqlite's data. {advice}"
             )),
         })
@@ -355,7 +355,7 @@ mod tests {
             (&a, vec![b.clone(), stale], "Differ"),
             (&first(&voter("a", 1)), vec![], "Load"),
             (&voter("a", 1), vec![], "1 of 2 voters"),
-            (&first(&b), vec![], "Refuse(\"the number of nodes"),
+            (&first(&b), vec![], "Reject(\"the number of nodes"),
             (&b, vec![c.clone()], "Wait(\"the number of nodes"),
             (&replica, vec![b.clone()], "after the voters"),
         ] {

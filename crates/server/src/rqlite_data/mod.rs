@@ -103,8 +103,8 @@ pub(crate) async fn prepare(options: &mut ServerOptions) -> Result<Option<Takeov
 impl Takeover {
     /// Makes the node admit no other node until [`finish`](Self::finish) has succeeded.
     pub(crate) fn delay_joins(&self, node: &mut NodeOptions) {
-        let (inner, is_loaded) = (node.door.take(), self.is_loaded.subscribe());
-        node.door = Some(Arc::new(LoadAuthorizer { inner, is_loaded }));
+        let (inner, is_loaded) = (node.join_authorizer.take(), self.is_loaded.subscribe());
+        node.join_authorizer = Some(Arc::new(LoadAuthorizer { inner, is_loaded }));
     }
 
     /// Waits until the node has the database, and records that.

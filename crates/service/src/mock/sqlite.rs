@@ -134,7 +134,7 @@ impl SqliteBackend {
             return Err(SessionError::Open(error));
         }
         if let Some(error) = self.commit_error.take() {
-            self.abort(End::Refused(error.clone()));
+            self.abort(End::Rejected(error.clone()));
             return Err(error.into());
         }
         self.run_control("COMMIT");

@@ -245,7 +245,7 @@ impl Cluster {
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into();
-        options.surroundings = Some(Platform {
+        options.platform = Some(Platform {
             disk: Arc::new(self.disk.clone()) as Arc<dyn Disk>,
             network: Net::Links(Arc::new(MemoryNetwork::default().plug(id))),
             env: Env::simulated(random.any(), RuntimeTimer::begin(), |_| {

@@ -47,7 +47,7 @@ async fn each_lane_carries_frames_up_to_its_limit_in_order() {
 async fn origin_is_reported_once_and_only_for_an_accepted_link() {
     let (a, b) = (start(1).await, start(2).await);
     connect_error(&a, Some(3), &peer(&b), Lane::Client).await;
-    wait_for_stats(&b, |stats| stats.refused == 1).await;
+    wait_for_stats(&b, |stats| stats.rejected == 1).await;
     assert_eq!(b.take_origin(node(1)), None);
     link(&a, &b, Lane::Client).await;
     assert_eq!(b.take_origin(node(1)), Some(a.local_addr().ip()));

@@ -80,7 +80,7 @@ async fn disconnect_and_malformed_response_have_distinct_errors() {
 }
 
 #[tokio::test]
-async fn refused_connection_is_retryable() {
+async fn rejected_connection_is_retryable() {
     let a = start(1).await;
     // Bind a port without listening on it.
     let silent = TcpSocket::new_v4().unwrap();
@@ -113,7 +113,7 @@ async fn invalid_handshakes_get_no_response_and_are_counted() {
         (b"\xd3sqlrep\n\x03\x00\x02\x00\x01\xff", 4),
     ] {
         assert_eq!(exchange(&peer(&a), bytes).await, b"");
-        wait_for_stats(&a, |stats| stats.refused == rejected).await;
+        wait_for_stats(&a, |stats| stats.rejected == rejected).await;
     }
     drop(link(&b, &a, Lane::Append).await);
 }
@@ -123,7 +123,7 @@ async fn other_protocol_version_gets_a_response_with_ours() {
     let a = start(1).await;
     let response = exchange(&peer(&a), b"\xd3sqlrep\n\x09\x00\x03\x00abc").await;
     assert_eq!(response[..10], *b"\xd3sqlrep\n\x03\x00");
-    wait_for_stats(&a, |stats| stats.refused == 1).await;
+    wait_for_stats(&a, |stats| stats.rejected == 1).await;
 }
 
 #[tokio::test]

@@ -157,7 +157,7 @@ async fn three_members_elect_a_leader_and_replicate_a_hundred_writes() {
     }
     wait_for_agreement(&nodes, &numbers).await;
     for node in &nodes {
-        assert_eq!(node.transport.stats().refused, 0);
+        assert_eq!(node.transport.stats().rejected, 0);
     }
 }
 

@@ -18,13 +18,13 @@ async fn assert_rejected(
     lane: Lane,
     expected: &str,
 ) {
-    let before = (a.stats().refused, b.stats().refused);
+    let before = (a.stats().rejected, b.stats().rejected);
     let error = connect_error(a, expects, &peer(b), lane).await;
     let whole = format!("failed to connect to {}: {expected}", b.local_addr());
     assert_eq!(error.to_string(), whole);
     assert_eq!(error.retry(), Retry::Useless);
-    wait_for_stats(a, |stats| stats.refused == before.0 + 1).await;
-    wait_for_stats(b, |stats| stats.refused == before.1 + 1).await;
+    wait_for_stats(a, |stats| stats.rejected == before.0 + 1).await;
+    wait_for_stats(b, |stats| stats.rejected == before.1 + 1).await;
     assert_eq!(b.stats().links, 0);
 }
 
@@ -113,7 +113,7 @@ async fn self_connection_is_detected_and_a_copied_directory_is_rejected() {
     let (a, copy) = (start(1).await, start(1).await);
     let error = connect_error(&a, None, &peer(&a), Lane::Client).await;
     assert!(matches!(error, TransportError::Itself { .. }), "{error}");
-    wait_for_stats(&a, |stats| stats.refused == 0).await;
+    wait_for_stats(&a, |stats| stats.rejected == 0).await;
     let expected = "node 1 connected to node 1, and both use data directory 00000000000000d1: \
         either a node connected to itself or a data directory was copied; specify the \
         addresses of other nodes, and give each node its own directory";
@@ -186,5 +186,5 @@ async fn different_sqlite_build_is_accepted() {
         start_as(other, Options::default()).await,
     );
     drop(link(&a, &b, Lane::Append).await);
-    assert_eq!(a.stats().refused + b.stats().refused, 0);
+    assert_eq!(a.stats().rejected + b.stats().rejected, 0);
 }

@@ -131,7 +131,7 @@ fn random_histories_match_plain_sqlite() {
         let (counts, _) = fuzz(seed, page_bytes, Limits::Default);
         total.commits += counts.commits;
         total.rollbacks += counts.rollbacks;
-        total.refusals += counts.refusals;
+        total.rejections += counts.rejections;
         total.aborts += counts.aborts;
         total.entries += counts.entries;
         total.checkpoints += counts.checkpoints;
@@ -139,7 +139,7 @@ fn random_histories_match_plain_sqlite() {
     }
     println!("{total:?}");
     assert!(
-        total.commits > 300 && total.rollbacks > 20 && total.refusals > 5,
+        total.commits > 300 && total.rollbacks > 20 && total.rejections > 5,
         "{total:?}"
     );
     assert!(
@@ -175,11 +175,11 @@ fn random_histories_are_correct_with_little_transaction_memory() {
         let (counts, _) = fuzz(seed, page_bytes, Limits::Transaction(memory_bytes));
         assert!(counts.scratch_bytes > 500_000, "{counts:?}");
         total.rollbacks += counts.rollbacks;
-        total.refusals += counts.refusals;
+        total.rejections += counts.rejections;
         total.aborts += counts.aborts;
         total.vacuums += counts.vacuums;
     }
     println!("{total:?}");
-    assert!(total.rollbacks > 20 && total.refusals > 5, "{total:?}");
+    assert!(total.rollbacks > 20 && total.rejections > 5, "{total:?}");
     assert!(total.aborts > 10 && total.vacuums > 5, "{total:?}");
 }

@@ -1,7 +1,7 @@
 //! Private writers, whose changes no other connection sees.
 
 use crate::fixture::{Fixture, is_intact, one, run};
-use sqlrep_vfs::{Kind, Refusal};
+use sqlrep_vfs::{Kind, Rejection};
 
 #[test]
 fn a_private_writer_works_over_its_version_and_publishes_nothing() {
@@ -58,10 +58,10 @@ fn page_limit_covers_all_transactions_of_a_private_writer() {
         .sqlite()
         .execute("INSERT INTO t VALUES (zeroblob(30000))", []);
     assert!(error.is_err());
-    let refusal = private.take_refusal();
+    let rejection = private.take_rejection();
     assert!(
-        matches!(refusal, Some(Refusal::TooLarge { .. })),
-        "{refusal:?}"
+        matches!(rejection, Some(Rejection::TooLarge { .. })),
+        "{rejection:?}"
     );
     assert_eq!(one::<i64>(&private, "SELECT count(*) FROM t"), 1);
 }

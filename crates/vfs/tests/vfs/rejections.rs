@@ -4,7 +4,7 @@
 use crate::fixture::{Fixture, error_of, is_intact, one, run};
 use rusqlite::ErrorCode;
 use sqlrep_store::{Change, PageCount};
-use sqlrep_vfs::{Connection, PRAGMAS, Refusal};
+use sqlrep_vfs::{Connection, PRAGMAS, Rejection};
 use std::collections::BTreeMap;
 
 /// A recursive insert of `rows` rows of about 500 bytes.
@@ -37,16 +37,16 @@ fn oversized_transaction_is_rejected_at_commit_without_effect() {
         assert_eq!(code_of(&writer, "COMMIT"), ErrorCode::DiskFull);
         assert!(writer.sqlite().is_autocommit());
         assert_eq!(fixture.store.newest(), before);
-        let refusal = writer.take_refusal();
-        let Some(Refusal::TooLarge {
+        let rejection = writer.take_rejection();
+        let Some(Rejection::TooLarge {
             pages,
             pages_max: 20,
-        }) = refusal
+        }) = rejection
         else {
-            panic!("{refusal:?}");
+            panic!("{rejection:?}");
         };
         assert!((40..80).contains(&pages), "{pages}");
-        assert_eq!(writer.take_refusal(), None);
+        assert_eq!(writer.take_rejection(), None);
         assert_eq!(one::<String>(&writer, "SELECT a FROM t"), "first");
         assert!(is_intact(&writer));
     }
@@ -68,8 +68,8 @@ fn oversized_vacuum_is_rejected_without_effect() {
     writer.set_transaction_pages_max(10);
     assert_eq!(code_of(&writer, "VACUUM"), ErrorCode::DiskFull);
     assert!(matches!(
-        writer.take_refusal(),
-        Some(Refusal::TooLarge { .. })
+        writer.take_rejection(),
+        Some(Rejection::TooLarge { .. })
     ));
     assert_eq!(fixture.store.newest(), before);
     assert_eq!(one::<i64>(&writer, "SELECT count(*) FROM t"), 20);
@@ -92,7 +92,7 @@ fn rollback_of_an_oversized_transaction_is_not_rejected() {
     writer.set_transaction_pages_max(5);
     for _ in 0..2 {
         run(&writer, "BEGIN; UPDATE t SET a = a || 'x'; ROLLBACK");
-        assert_eq!(writer.take_refusal(), None);
+        assert_eq!(writer.take_rejection(), None);
         let after = one::<String>(&writer, "SELECT group_concat(a) FROM t");
         assert_eq!(content, after);
         run(&writer, "CREATE TABLE u(x); DROP TABLE u");
@@ -111,7 +111,7 @@ fn sqlite_full_from_sqlite_is_not_a_vfs_rejection() {
     run(&writer, "INSERT INTO t VALUES (9223372036854775807)");
     let code = code_of(&writer, "INSERT INTO t DEFAULT VALUES");
     assert_eq!(code, ErrorCode::DiskFull);
-    assert_eq!(writer.take_refusal(), None);
+    assert_eq!(writer.take_rejection(), None);
 }
 
 /// A rejection after the file has been truncated also leaves the connection usable.
@@ -131,11 +131,11 @@ fn transaction_overtaken_by_another_writer_is_rejected() {
     let code = code_of(&writer, "COMMIT");
     assert_eq!(code, ErrorCode::SystemIoFailure);
     assert!(writer.sqlite().is_autocommit());
-    let refusal = writer.take_refusal();
-    assert_eq!(refusal, Some(Refusal::Overtaken { began_on, newest }));
+    let rejection = writer.take_rejection();
+    assert_eq!(rejection, Some(Rejection::Overtaken { began_on, newest }));
     assert_eq!(one::<i64>(&writer, "SELECT a FROM t"), 1);
     run(&writer, "UPDATE t SET a = 3");
-    assert_eq!(writer.take_refusal(), None);
+    assert_eq!(writer.take_rejection(), None);
     assert_eq!(one::<i64>(&writer, "SELECT a FROM t"), 3);
     assert!(is_intact(&writer));
     assert!(fixture.store.newest().1 >= PageCount(2));

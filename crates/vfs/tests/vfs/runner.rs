@@ -3,7 +3,7 @@
 use crate::fixture::Fixture;
 use crate::script::{Ending, Script, Statement, Step, Transaction, schema};
 use sqlrep_store::{Checkpoint, Position, Progress, StoreError, Version};
-use sqlrep_vfs::{Connection, Refusal};
+use sqlrep_vfs::{Connection, Rejection};
 use std::error::Error;
 
 type Done = Result<(), Box<dyn Error>>;
@@ -13,7 +13,7 @@ type Done = Result<(), Box<dyn Error>>;
 pub(crate) struct Counts {
     pub(crate) commits: u32,
     pub(crate) rollbacks: u32,
-    pub(crate) refusals: u32,
+    pub(crate) rejections: u32,
     pub(crate) aborts: u32,
     pub(crate) entries: u32,
     pub(crate) checkpoints: u32,
@@ -135,20 +135,20 @@ impl<'a> Runner<'a> {
         let result = writer.sqlite().execute_batch("COMMIT");
         writer.set_transaction_pages_max(u32::MAX);
         assert_eq!(self.fixture.store.newest(), before);
-        let refusal = writer.take_refusal();
+        let rejection = writer.take_rejection();
         match result {
             // The transaction changed no page.
-            Ok(()) => assert_eq!(refusal, None),
+            Ok(()) => assert_eq!(rejection, None),
             Err(error) => {
                 if let Some(store) = self.failed() {
                     return Err(store.into());
                 }
                 assert!(
-                    matches!(refusal, Some(Refusal::TooLarge { .. })),
-                    "{error}: {refusal:?}"
+                    matches!(rejection, Some(Rejection::TooLarge { .. })),
+                    "{error}: {rejection:?}"
                 );
                 assert!(writer.sqlite().is_autocommit());
-                self.counts.refusals += 1;
+                self.counts.rejections += 1;
             }
         }
         Ok(())

@@ -245,19 +245,19 @@ fn a_file_stays_while_it_is_incomplete_or_in_use() {
     let (mut cluster, application) = (start(1), Application::python());
     shorten_wait(&mut cluster);
     let directory = directory(&cluster, 0);
-    let is_refused = |name| application.try_open(directory.join(name)).is_err();
+    let is_rejected = |name| application.try_open(directory.join(name)).is_err();
     let local = directory.with_extension("local");
     drop(create(&local, "", "complete"));
     let contents = fs::read(local).unwrap();
     let mut download = File::create_new(directory.join("a")).unwrap();
     for part in [&contents[..4096], &contents[4096..8191], &contents[8191..]] {
-        assert!(is_refused("a"), "{}", part.len());
+        assert!(is_rejected("a"), "{}", part.len());
         download.write_all(part).unwrap();
     }
     drop(download);
 
     let running = create(&directory.join("b"), "PRAGMA journal_mode = WAL", "early");
-    assert!(is_refused("b"));
+    assert!(is_rejected("b"));
     running
         .execute_batch("UPDATE t SET v = 'complete'")
         .unwrap();
@@ -269,7 +269,9 @@ fn a_file_stays_while_it_is_incomplete_or_in_use() {
         1
     );
     for name in ["a", "b"] {
-        until("the file is imported", || (!is_refused(name)).then_some(()));
+        until("the file is imported", || {
+            (!is_rejected(name)).then_some(())
+        });
         assert_eq!(application.open(directory.join(name)).run(READ), "complete");
     }
 }

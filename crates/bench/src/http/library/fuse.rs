@@ -39,7 +39,7 @@ struct Daemon {
 impl Daemon {
     /// Returns `None` if the daemon exits at once. It has then printed the reason.
     fn start(bench: &HttpBench, marker: &Path) -> Result<Option<Self>, BenchError> {
-        let path = bench.folder.join("fuse.db");
+        let path = bench.work_directory.join("fuse.db");
         let mut command = clean_command(&bench.program);
         command.args(["mount", "--log-level=error"]);
         // The command reports that the mount is ready, and ends it when this process ends.

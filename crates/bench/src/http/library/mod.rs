@@ -80,7 +80,7 @@ impl Mounted {
         name: &str,
         reads: &str,
     ) -> Result<Self, BenchError> {
-        let path = |node: &str| bench.folder.join(format!("{name}-{node}.db"));
+        let path = |node: &str| bench.work_directory.join(format!("{name}-{node}.db"));
         let flags = vec![
             format!("--mount={}", path(NODE_NUMBER).display()),
             format!("--mount-reads={reads}"),

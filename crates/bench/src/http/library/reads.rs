@@ -43,7 +43,7 @@ pub(super) fn reads(
 ) -> Result<Report, BenchError> {
     let cluster = Mounted::start(bench, delay, runtime, "reads", "local")?;
     let mount = &cluster.on_follower;
-    let plain_path = bench.folder.join("plain-reads.db");
+    let plain_path = bench.work_directory.join("plain-reads.db");
     let (plain, local) = (plain::open(&plain_path, "FULL")?, open(mount)?);
     for connection in [&plain, &local] {
         connection.execute_batch(&[plain::CREATE, &plain::fill(), FILL_LARGE].join(";"))?;

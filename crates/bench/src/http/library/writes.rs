@@ -35,7 +35,7 @@ pub(super) fn writes(
     runtime: &Runtime,
 ) -> Result<Report, BenchError> {
     let cluster = Mounted::start(bench, delay, runtime, "writes", "linearizable")?;
-    let mut plain = plain::create(&bench.folder.join("plain-writes.db"), "FULL")?;
+    let mut plain = plain::create(&bench.work_directory.join("plain-writes.db"), "FULL")?;
     let (mut on_leader, on_follower) = (open(&cluster.on_leader)?, open(&cluster.on_follower)?);
     on_leader.execute_batch(plain::CREATE)?;
     let (clock, slice) = (&*bench.env.clock, bench.slice);

@@ -83,7 +83,7 @@ async fn migrate(
     pattern: &str,
     version: usize,
 ) -> Result<f64, BenchError> {
-    let script = bench.folder.join("migration.sql");
+    let script = bench.work_directory.join("migration.sql");
     let sql = format!("ALTER TABLE t3 ADD c{version}; CREATE INDEX m{version} ON t3 (c{version});");
     std::fs::write(&script, sql).map_err(BenchError::Runtime)?;
     nodes.checkpoint().await?;
@@ -103,7 +103,7 @@ async fn migrate(
     let output = command.output().map_err(BenchError::Runtime)?;
     match output.status.success() {
         true => Ok(bench.env.clock.now().since(began).as_secs_f64()),
-        false => Err(BenchError::Answer(
+        false => Err(BenchError::Response(
             String::from_utf8_lossy(&output.stderr).into_owned(),
         )),
     }

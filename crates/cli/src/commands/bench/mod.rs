@@ -160,7 +160,7 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
                 rounds: bench.rounds,
                 slice: bench.slice,
                 sync_floor: bench.sync_floor,
-                ..HttpBench::new(program, bench.folder, env)
+                ..HttpBench::new(program, bench.work_directory, env)
             };
             on_report(sqlrep_bench::http::neighbors(
                 &processes,
@@ -169,7 +169,7 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
         }
         Benchmark::Large(arguments) => on_report(large(&LargeBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
-            folder: directory.to_owned(),
+            work_directory: directory.to_owned(),
             env,
             mode: arguments.database.mode.get(),
             mib: arguments.database.mib,
@@ -178,7 +178,7 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
         })?),
         Benchmark::Sizes(arguments) => on_report(sizes(&SizesBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
-            folder: directory.to_owned(),
+            work_directory: directory.to_owned(),
             env,
             mode: arguments.database.mode.get(),
             mib: arguments.database.mib,
@@ -206,7 +206,7 @@ fn embedded_bench(
     directory: &Path,
 ) -> EmbeddedBench {
     EmbeddedBench {
-        folder: directory.to_owned(),
+        work_directory: directory.to_owned(),
         env: Env::real(),
         mode,
         rounds: measure.rounds.or(ROUNDS),
@@ -346,7 +346,7 @@ fn run_growth(
 ) -> Result<(), BenchError> {
     let bench = GrowthBench {
         program: std::env::current_exe().map_err(BenchError::Runtime)?,
-        folder: directory.to_owned(),
+        work_directory: directory.to_owned(),
         env: Env::real(),
         mode: arguments.mode.get(),
         nodes: arguments.nodes,

@@ -29,7 +29,7 @@ impl ClusterError {
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Usage(_) => Exit::Usage,
-            Self::Directory { .. } => Exit::DirectoryRefused,
+            Self::Directory { .. } => Exit::DirectoryRejected,
             Self::Ports(_) => Exit::AddressInUse,
             Self::Start(_) | Self::ReadyTimeout => Exit::Failed,
             Self::NodeExited(child) => child.exit(),

@@ -32,7 +32,7 @@ fn limits() -> BTreeMap<&'static str, (String, &'static str)> {
         ("total size of the request bodies in flight", &http.bodies_bytes_max, "--memory"),
         ("statements and parameters in a request", &http.items_max, ""),
         ("total size of the unsent responses that exceed 64 KiB",
-            &http.answers_bytes_max, "--memory"),
+            &http.responses_bytes_max, "--memory"),
         ("total size of request bodies and responses together",
             &http.traffic_bytes_max, "--memory"),
         ("timeout for sending each 256 KiB of a response", &seconds(http.write_timeout), ""),

@@ -58,7 +58,7 @@ impl RunError {
     fn exit(&self) -> Exit {
         let error = match self {
             Self::Server(error) => error,
-            Self::Form(FormError::HasBackup(_)) => return Exit::DirectoryRefused,
+            Self::Form(FormError::HasBackup(_)) => return Exit::DirectoryRejected,
             Self::Form(FormError::Unchecked(_)) => return Exit::Failed,
             Self::Ready(_) | Self::Access(_) => return Exit::Usage,
         };
@@ -72,7 +72,7 @@ impl RunError {
             ServerError::Failure(Failure::Settings(_) | Failure::Superseded(_))
             | ServerError::RqliteData(_)
             | ServerError::RqliteUnverified { .. }
-            | ServerError::Seed { .. } => Exit::DirectoryRefused,
+            | ServerError::Seed { .. } => Exit::DirectoryRejected,
             _ => Exit::Failed,
         }
     }
@@ -81,11 +81,11 @@ impl RunError {
 /// Returns the exit code for a node that failed to start.
 fn startup_exit(error: &NodeError) -> Exit {
     match error {
-        NodeError::Refused { .. } | NodeError::Denied { .. } => Exit::DirectoryRefused,
+        NodeError::Rejected { .. } | NodeError::Denied { .. } => Exit::DirectoryRejected,
         NodeError::Listen { .. } => Exit::AddressInUse,
         NodeError::Disk(error) if error.is_final() => Exit::Disk,
-        NodeError::Disk(_) => Exit::DirectoryRefused,
-        error if error.is_foreign() => Exit::DirectoryRefused,
+        NodeError::Disk(_) => Exit::DirectoryRejected,
+        error if error.is_foreign() => Exit::DirectoryRejected,
         error if error.is_disk_failure() => Exit::Disk,
         NodeError::Database { .. } | NodeError::Log { .. } | NodeError::Identity { .. } => {
             Exit::Corrupt
@@ -275,16 +275,16 @@ mod tests {
             (Failure::Disk("x".to_owned()), Exit::Disk),
             (Failure::Corrupt("x".to_owned()), Exit::Corrupt),
             (Failure::Raft("x".to_owned()), Exit::Raft),
-            (Failure::Superseded("x".to_owned()), Exit::DirectoryRefused),
+            (Failure::Superseded("x".to_owned()), Exit::DirectoryRejected),
         ] {
             let error = RunError::Server(ServerError::Failure(failure));
             assert_eq!(error.exit(), exit);
             assert!(error.to_string().contains('x'));
         }
-        let rejected = NodeError::Refused {
+        let rejected = NodeError::Rejected {
             what: "x".to_owned(),
         };
-        assert_eq!(startup_exit(&rejected), Exit::DirectoryRefused);
+        assert_eq!(startup_exit(&rejected), Exit::DirectoryRejected);
         let listen = NodeError::Listen {
             address: "a:1".to_owned(),
             source: io::ErrorKind::AddrInUse.into(),

@@ -70,7 +70,7 @@ fn decide_for(own: &NodeInfo, infos: &[NodeInfo]) -> Decision {
 
 fn assert_rejected(decision: Decision, part: &str) {
     match decision {
-        Decision::Refused(what) => assert!(what.contains(part), "{what}"),
+        Decision::Rejected(what) => assert!(what.contains(part), "{what}"),
         other => panic!("{other:?}"),
     }
 }
@@ -138,7 +138,7 @@ fn bootstrap_waits_for_an_unreachable_address() {
         address: "host3".to_owned(),
         info: Err(ProbeFailure {
             why: "connection refused".to_owned(),
-            refused: false,
+            rejected: false,
             other_cluster: false,
         }),
         election_state: None,
@@ -150,7 +150,7 @@ fn bootstrap_waits_for_an_unreachable_address() {
     let Err(failure) = &mut probes[2].info else {
         panic!("the probe of host3 should have failed");
     };
-    failure.refused = true;
+    failure.rejected = true;
     assert_rejected(decide_for(&probes), "host3 rejected this node");
     probes[1].info = Ok(member(2, &[2]));
     assert_eq!(decide_for(&probes), Decision::Join("host2".to_owned()));
@@ -232,7 +232,7 @@ fn wrong_data_directory_is_distinguished_from_a_reused_address() {
         address: address.to_owned(),
         info: Err(ProbeFailure {
             why: "clusters 7 and 8".to_owned(),
-            refused: true,
+            rejected: true,
             other_cluster: true,
         }),
         election_state: None,

@@ -92,7 +92,7 @@ impl<M: StateMachine> Membership<M> {
         }
         let view = self.state.upgrade.view.borrow();
         Err(match view.obstacle.as_ref().filter(|_| view.is_stuck) {
-            Some(obstacle) => ChangeError::refused(obstacle.clone()),
+            Some(obstacle) => ChangeError::rejected(obstacle.clone()),
             // The caller retries, by when this leader or its successor has the results.
             None => ChangeError::NotLeader { leader: None },
         })

@@ -77,7 +77,7 @@ pub(crate) enum TransferError {
     #[error("the follower rejected the snapshot: {0}")]
     Failed(String),
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error(transparent)]
     Ended(#[from] crate::worker::WorkerStopped),
 }
@@ -91,7 +91,7 @@ impl TransferError {
             Self::Machine(_)
             | Self::Codec(_)
             | Self::Failed(_)
-            | Self::Refused(_)
+            | Self::Rejected(_)
             | Self::Ended(_) => false,
         }
     }

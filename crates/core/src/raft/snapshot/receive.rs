@@ -138,7 +138,7 @@ fn parse_header<M: StateMachine>(
         SnapshotFrame::Repair { name, id, side } => (None, name, id, side),
         SnapshotFrame::Chunk(_) | SnapshotFrame::End => {
             let what = "the snapshot does not start with a header".to_owned();
-            return Err(TransferError::Refused(what));
+            return Err(TransferError::Rejected(what));
         }
     };
     let (id_shown, keys) = (Some(id), KeyTable::default());
@@ -167,7 +167,7 @@ fn check_header<M: StateMachine>(
         return Ok(());
     }
     let term = vote.term;
-    Err(TransferError::Refused(format!(
+    Err(TransferError::Rejected(format!(
         "a snapshot at entry {id} from a leader of term {term} contradicts this node's committed \
          entries"
     )))
@@ -266,7 +266,7 @@ async fn collect<M: StateMachine>(
             }
             SnapshotFrame::End => return Ok(()),
             SnapshotFrame::Header { .. } | SnapshotFrame::Repair { .. } => {
-                return Err(TransferError::Refused(
+                return Err(TransferError::Rejected(
                     "unexpected second snapshot header".to_owned(),
                 ));
             }
@@ -331,7 +331,7 @@ async fn finish<M: StateMachine>(
         snapshot: SnapshotPayload::Sink(Box::new(sink)),
     };
     let installed = raft.install_full_snapshot(vote_in(vote)?, snapshot).await;
-    let installed = installed.map_err(|fatal| TransferError::Refused(fatal.to_string()))?;
+    let installed = installed.map_err(|fatal| TransferError::Rejected(fatal.to_string()))?;
     let vote = vote_out(&installed.vote);
     lease.record_installed(header.name, vote);
     Ok(SnapshotProgress::Done(vote))

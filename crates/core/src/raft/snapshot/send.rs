@@ -35,11 +35,11 @@ pub(in crate::raft) async fn send<M: StateMachine>(
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
     let trust = client.shared().state.trust.borrow().clone();
     if !trust.serves() || trust == Trust::Replaying {
-        let what = TransferError::Refused("this node's own state is not trusted".to_owned());
+        let what = TransferError::Rejected("this node's own state is not trusted".to_owned());
         return Err(unreachable(&what).into());
     }
     let SnapshotPayload::Source(source) = snapshot.snapshot else {
-        let what = TransferError::Refused("cannot send a snapshot that has no data".to_owned());
+        let what = TransferError::Rejected("cannot send a snapshot that has no data".to_owned());
         return Err(unreachable(&what).into());
     };
     tokio::select! {
@@ -70,7 +70,7 @@ async fn transfer<M: StateMachine>(
     let connect = || client.connect(Lane::Snapshot);
     match send_with_retries(client.shared(), connect, header, source).await? {
         Outcome::Done(vote) => Ok(SnapshotResponse::new(vote_in(vote)?)),
-        Outcome::Repaired => Err(TransferError::Refused(
+        Outcome::Repaired => Err(TransferError::Rejected(
             "unexpected repair response to a snapshot".to_owned(),
         )),
     }
@@ -86,7 +86,7 @@ pub(crate) async fn send_repair<M: StateMachine>(
     let header = |name, id, side| SnapshotFrame::Repair { name, id, side };
     match send_with_retries(shared, connect, header, source).await? {
         Outcome::Repaired => Ok(()),
-        Outcome::Done(_) => Err(TransferError::Refused(
+        Outcome::Done(_) => Err(TransferError::Rejected(
             "unexpected snapshot response to a repair".to_owned(),
         )),
     }
@@ -110,7 +110,7 @@ where
 {
     let AppliedState { id, side, .. } = source.end();
     let id =
-        id.ok_or_else(|| TransferError::Refused("cannot send an empty snapshot".to_owned()))?;
+        id.ok_or_else(|| TransferError::Rejected("cannot send an empty snapshot".to_owned()))?;
     let name = SnapshotName(shared.state.env.entropy.next());
     let header = codec::encode(&header(name, id, side));
     let mut transfer = Transfer::new(shared, id, source);
@@ -273,8 +273,8 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
     /// this node.
     async fn take_offer(&self, offer: Bytes) -> Result<(), TransferError> {
         let taken = self.source.call(move |source| source.offered(&offer));
-        let refused = |error: MachineError| TransferError::Refused(error.to_string());
-        taken.await?.map_err(refused)
+        let rejected = |error: MachineError| TransferError::Rejected(error.to_string());
+        taken.await?.map_err(rejected)
     }
 
     async fn begin_at(&self, chunks: u64) -> Result<u64, TransferError> {
@@ -283,7 +283,7 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
                 "the follower claims to have {chunks} chunks, but only {} were sent",
                 self.sent_chunks
             );
-            return Err(TransferError::Refused(what));
+            return Err(TransferError::Rejected(what));
         }
         if chunks > 0 {
             let resumed = &self.shared.snapshots.resumed;

@@ -16,7 +16,7 @@ enum Decision {
     /// The request duplicates the request at this position in the same entry.
     SameAs(usize),
     /// The request is rejected.
-    Refuse(WriteError),
+    Reject(WriteError),
 }
 
 /// The decisions for an entry's requests, in order.
@@ -34,7 +34,7 @@ pub(crate) enum KeyOutcome {
     /// The request was executed earlier, so the stored reply is returned if there is one.
     Replayed { at: EntryId, reply: Option<Bytes> },
     /// The request was rejected.
-    Refused(WriteError),
+    Rejected(WriteError),
 }
 
 impl Plan {
@@ -49,7 +49,7 @@ impl Plan {
             };
             let first = firsts.get(&(key.kind, &key.name));
             let decision = match first {
-                Some((_, digest)) if *digest != key.digest => refused(WriteError::KeyReused),
+                Some((_, digest)) if *digest != key.digest => rejected(WriteError::KeyReused),
                 Some((first, _)) => Decision::SameAs(*first),
                 None => decide(keys, limits, at, key),
             };
@@ -115,7 +115,7 @@ impl Plan {
             Decision::Execute => KeyOutcome::Executed,
             Decision::Known(record) => replayed(record),
             Decision::SameAs(position) => same(position),
-            Decision::Refuse(error) => KeyOutcome::Refused(error),
+            Decision::Reject(error) => KeyOutcome::Rejected(error),
         };
         self.decisions.into_iter().map(outcome).collect()
     }
@@ -132,13 +132,13 @@ impl Keys {
     ) -> Option<KeyOutcome> {
         match look_up(self, limits, key) {
             Decision::Execute if Some(key.known) > newest => {
-                Some(KeyOutcome::Refused(foreign(key)))
+                Some(KeyOutcome::Rejected(foreign(key)))
             }
             Decision::Known(record) => Some(KeyOutcome::Replayed {
                 at: record.at,
                 reply: record.reply,
             }),
-            Decision::Refuse(error) => Some(KeyOutcome::Refused(error)),
+            Decision::Reject(error) => Some(KeyOutcome::Rejected(error)),
             Decision::Execute | Decision::SameAs(_) => None,
         }
     }
@@ -151,14 +151,14 @@ impl Keys {
     }
 }
 
-fn refused(error: WriteError) -> Decision {
-    Decision::Refuse(error)
+fn rejected(error: WriteError) -> Decision {
+    Decision::Reject(error)
 }
 
 fn decide(keys: &Keys, limits: KeyLimits, at: EntryId, key: &Key) -> Decision {
     // A key with a future index, possibly from another cluster, might never expire.
     match look_up(keys, limits, key) {
-        Decision::Execute if key.known >= at.index => refused(foreign(key)),
+        Decision::Execute if key.known >= at.index => rejected(foreign(key)),
         decision => decision,
     }
 }
@@ -175,10 +175,10 @@ fn foreign(key: &Key) -> WriteError {
 fn look_up(keys: &Keys, limits: KeyLimits, key: &Key) -> Decision {
     let (table, limits) = (keys.table(key.kind), limits.of(key.kind));
     match table.get(&key.name) {
-        Some(record) if record.digest != key.digest => refused(WriteError::KeyReused),
+        Some(record) if record.digest != key.digest => rejected(WriteError::KeyReused),
         Some(record) => Decision::Known(record),
-        None if key.known < table.horizon() => refused(WriteError::KeyExpired),
-        None if table.is_full(limits) => refused(WriteError::KeyTableFull),
+        None if key.known < table.horizon() => rejected(WriteError::KeyExpired),
+        None if table.is_full(limits) => rejected(WriteError::KeyTableFull),
         None => Decision::Execute,
     }
 }

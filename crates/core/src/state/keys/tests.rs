@@ -81,14 +81,16 @@ impl Model {
             let known = self.done.iter().find(|done| done.0 == request.number);
             results.push(match known {
                 Some((_, digest, ..)) if *digest != request.digest => {
-                    KeyOutcome::Refused(WriteError::KeyReused)
+                    KeyOutcome::Rejected(WriteError::KeyReused)
                 }
                 Some((_, _, position, at)) => KeyOutcome::Replayed {
                     at: id(*at),
                     reply: reply(*position, *at),
                 },
-                None if request.known < self.horizon => KeyOutcome::Refused(WriteError::KeyExpired),
-                None if was_full => KeyOutcome::Refused(WriteError::KeyTableFull),
+                None if request.known < self.horizon => {
+                    KeyOutcome::Rejected(WriteError::KeyExpired)
+                }
+                None if was_full => KeyOutcome::Rejected(WriteError::KeyTableFull),
                 None => {
                     self.done
                         .push((request.number, request.digest, position, index));
@@ -181,13 +183,13 @@ proptest! {
                         prop_assert_eq!(executed.insert(request.number, index), None);
                     }
                     KeyOutcome::Replayed { at, .. } => prop_assert_eq!(before, Some(at.index.0)),
-                    KeyOutcome::Refused(WriteError::KeyExpired) => {
+                    KeyOutcome::Rejected(WriteError::KeyExpired) => {
                         let kept = before.is_some_and(|at| {
                             at + LIMITS.retention_entries > index && at >= expired_before
                         });
                         prop_assert!(!kept, "the key was evicted too early");
                     }
-                    KeyOutcome::Refused(_) => {}
+                    KeyOutcome::Rejected(_) => {}
                 }
             }
         }
@@ -234,7 +236,7 @@ fn key_repeated_in_one_entry_is_executed_once() {
         at: id(9),
         reply: reply(0, 9),
     };
-    let reused = KeyOutcome::Refused(WriteError::KeyReused);
+    let reused = KeyOutcome::Rejected(WriteError::KeyReused);
     let executed = KeyOutcome::Executed;
     assert_eq!(results, [executed.clone(), first.clone(), executed, reused]);
     assert_eq!(apply(&mut keys, 10, &items[..1]), [first]);
@@ -275,9 +277,9 @@ fn key_with_a_future_index_is_rejected() {
         ..request(1)
     };
     let results = apply(&mut Keys::default(), 9, &[item(future)]);
-    let refused = |error: &WriteError| error.to_string().contains("index 9");
+    let rejected = |error: &WriteError| error.to_string().contains("index 9");
     assert!(
-        matches!(&results[0], KeyOutcome::Refused(error) if refused(error)),
+        matches!(&results[0], KeyOutcome::Rejected(error) if rejected(error)),
         "{results:?}"
     );
 }
@@ -309,7 +311,7 @@ fn gateway_keys_are_bounded_and_do_not_evict_client_keys() {
         matches!(results[1], KeyOutcome::Replayed { .. }),
         "{results:?}"
     );
-    assert_eq!(results[2], KeyOutcome::Refused(WriteError::KeyExpired));
+    assert_eq!(results[2], KeyOutcome::Rejected(WriteError::KeyExpired));
 }
 
 /// Rule 5: a clone is an independent version that later changes do not affect.

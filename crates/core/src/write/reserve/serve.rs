@@ -370,7 +370,7 @@ impl<M: StateMachine> Proposer<M> {
         let keys = self.state.keys.borrow();
         match keys.check(self.state.key_limits, newest, key) {
             None if is_free => Ok(claims),
-            Some(KeyOutcome::Refused(error)) => Err(error),
+            Some(KeyOutcome::Rejected(error)) => Err(error),
             _ => Err(WriteError::KeyReused),
         }
     }

@@ -36,7 +36,7 @@ async fn streams_leave_connections_to_other_clients() {
 #[tokio::test(start_paused = true)]
 async fn large_messages_wait_for_memory_and_small_ones_do_not() {
     let options = Options {
-        answers_bytes_max: 16 << 10,
+        responses_bytes_max: 16 << 10,
         ..Options::default()
     };
     let (feed, mock) = FakeFeed::with_mock(Mock::new());

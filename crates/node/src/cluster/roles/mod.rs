@@ -41,7 +41,7 @@ impl Roles {
         Self {
             peers,
             settings,
-            authorizer: options.door.clone(),
+            authorizer: options.join_authorizer.clone(),
             own: RoleOffer {
                 failure_domain: options.failure_domain.clone(),
                 priority: options.leader_priority,

@@ -50,7 +50,7 @@ pub(super) enum Decision {
     /// Discard this node's data, and join the cluster that another node has recovered.
     Rejoin,
     Wait(String),
-    Refuse(String),
+    Reject(String),
 }
 
 fn has_majority(voters: &BTreeSet<NodeId>, present: impl Iterator<Item = NodeId>) -> bool {
@@ -66,7 +66,7 @@ impl View {
                 || Lineage(self.cluster).is_survivor_of(other.cluster)
         };
         if let Some(Seen { node, cluster, .. }) = self.reached().find(|other| !is_related(other)) {
-            return Decision::Refuse(format!(
+            return Decision::Reject(format!(
                 "{PEERS} lists node {node}, which belongs to cluster {cluster}, but this node \
                  belongs to cluster {}; correct the file",
                 self.cluster
@@ -83,7 +83,7 @@ impl View {
             };
         }
         if let Some(Seen { node, .. }) = self.unlisted.iter().find(is_successor) {
-            return Decision::Refuse(format!(
+            return Decision::Reject(format!(
                 "node {node} has already recovered this cluster, and {PEERS} would form a second \
                  one; add node {node} to the file, or empty this node's data directory"
             ));
@@ -222,7 +222,7 @@ mod tests {
         for (other, part) in [
             (running(2, OLD), "restart it"),
             (waiting(2, 1, &ALL, &[2]), "other voters"),
-            (running(2, ClusterId(6)), "Refuse"),
+            (running(2, ClusterId(6)), "Reject"),
         ] {
             let decision = format!("{:?}", with(other));
             assert!(decision.contains(part), "{decision}");
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(alone(&[running(2, OLD), running(3, OLD)]), Decision::Resume);
         assert!(matches!(
             alone(&[running(2, RECOVERED)]),
-            Decision::Refuse(_)
+            Decision::Reject(_)
         ));
     }
 

@@ -36,11 +36,11 @@ pub(super) fn read(disk: &dyn Disk) -> Result<Option<Vec<Listed>>, NodeError> {
     let bytes = file.size()?;
     if bytes > BYTES_MAX {
         let what = format!("{PEERS} is too large ({bytes} bytes)");
-        return Err(NodeError::refused(what));
+        return Err(NodeError::rejected(what));
     }
     let mut text = vec![0; usize::try_from(bytes).expect("the size was checked above")];
     file.read_exact_at(0, &mut text)?;
-    let invalid = |why| NodeError::refused(format!("invalid {PEERS}: {why}"));
+    let invalid = |why| NodeError::rejected(format!("invalid {PEERS}: {why}"));
     parse(&text).map(Some).map_err(invalid)
 }
 

@@ -90,7 +90,7 @@ pub(crate) async fn prepare(options: &mut NodeOptions) -> Result<bool, NodeError
             }
             Ok(true)
         }
-        Decision::Wait(why) | Decision::Refuse(why) => Err(NodeError::refused(why)),
+        Decision::Wait(why) | Decision::Reject(why) => Err(NodeError::rejected(why)),
     }
 }
 
@@ -127,7 +127,7 @@ fn find_own<'a>(
     let own = by_name.or(by_address.filter(|_| options.node_id.is_none()));
     own.ok_or_else(|| {
         let id = name.map_or_else(String::new, |name| format!("the id {name} and "));
-        NodeError::refused(format!(
+        NodeError::rejected(format!(
             "{PEERS} doesn't list this node, which has {id}the address {address}; add the node to \
              the file, or delete the file"
         ))
@@ -149,7 +149,7 @@ fn start_empty(
     if other_voters(own, listed).next().is_none() {
         return match options.forms_alone() {
             true => Ok(()),
-            false => Err(NodeError::refused(format!(
+            false => Err(NodeError::rejected(format!(
                 "{PEERS} lists this node as the only voter, but the node has no data to recover; \
                  move the file to a node that has data"
             ))),
@@ -186,18 +186,18 @@ async fn agree(
         unlisted: Vec::new(),
     };
     let others: Vec<&str> = other_voters(own, listed).map(|one| &*one.address).collect();
-    let network = options.surroundings.as_ref().map(|own| &own.network);
+    let network = options.platform.as_ref().map(|own| &own.network);
     if let Some(Net::Links(_)) = network {
         return Ok(match others.is_empty() {
             true => Decision::Recover,
-            false => Decision::Refuse(format!(
+            false => Decision::Reject(format!(
                 "with a custom transport, {PEERS} must list this node as the only voter"
             )),
         });
     }
     let notice = serde_json::to_string(&view.notice).expect("numbers serialize");
     if notice.len() > NOTICE_BYTES_MAX {
-        return Ok(Decision::Refuse(format!(
+        return Ok(Decision::Reject(format!(
             "the cluster or {PEERS} has too many voters; use sqlrep recover --new-cluster"
         )));
     }

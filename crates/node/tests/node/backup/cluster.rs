@@ -108,7 +108,7 @@ impl Cluster {
                 let disk = Arc::new(RealDisk::open(&options.directory).unwrap());
                 self.disks[at] = Arc::downgrade(&disk);
                 options.scratch_directory = Some(options.directory.clone());
-                options.surroundings = Some(Platform {
+                options.platform = Some(Platform {
                     disk,
                     network: Net::Sockets(
                         system_sockets(&sqlrep_transport_tcp::Options::default()),

@@ -58,7 +58,7 @@ impl Worker for HangingWorker {
 }
 
 fn allow_hangs(id: u64, options: &mut NodeOptions) {
-    let env = &mut options.surroundings.as_mut().unwrap().env;
+    let env = &mut options.platform.as_mut().unwrap().env;
     env.executor = Arc::new(HangingExecutor {
         node: NodeId::new(id).unwrap(),
         inner: env.executor.clone(),

@@ -50,7 +50,7 @@ fn a_concurrent_write_and_a_phantom_are_conflicts() {
             let ended = run(&nodes[1], session, &["SELECT 1"]).await.unwrap_err();
             assert_eq!(
                 ended,
-                SessionError::Ended(End::Refused(WriteError::Conflict))
+                SessionError::Ended(End::Rejected(WriteError::Conflict))
             );
             assert_eq!(rollback(&nodes[1], session).await, Ok(()));
             assert_eq!(
@@ -220,7 +220,7 @@ fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
             .await;
         assert_eq!(
             repeated,
-            Err(SessionError::Ended(End::Refused(WriteError::Conflict)))
+            Err(SessionError::Ended(End::Rejected(WriteError::Conflict)))
         );
     });
 }

@@ -111,7 +111,7 @@ impl World {
         options.rules_max = self.rules_max;
         self.network.announce_rules(node, self.rules_max.number());
         options.backup.clone_from(&self.backup);
-        options.surroundings = Some(Platform {
+        options.platform = Some(Platform {
             disk: Arc::new(self.disks[at].clone()) as Arc<dyn Disk>,
             network: Net::Links(Arc::new(self.network.plug(node))),
             env: Env::simulated(self.seed * 1000 + self.runs, timer, self.cost),

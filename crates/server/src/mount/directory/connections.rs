@@ -170,7 +170,7 @@ impl Directory {
         let (action, is_written) = self.keeper.with_name(name, check).await?;
         let creates = match action {
             Action::Wait(why) => return Err(unavailable(why)),
-            Action::Refuse(why) => return Err(rejected(why)),
+            Action::Reject(why) => return Err(rejected(why)),
             Action::Import | Action::Create if is_written => {
                 return Err(unavailable(
                     "another user's program is still writing the file",

@@ -87,7 +87,7 @@ pub(super) enum Action {
     Create,
     Import,
     Wait(&'static str),
-    Refuse(&'static str),
+    Reject(&'static str),
     Reserve,
     /// End this process's reservation, if it has one.
     Release,
@@ -100,7 +100,7 @@ impl Action {
     pub(super) fn updates_placeholder(self) -> bool {
         match self {
             Self::Open | Self::Create | Self::Import | Self::Wait(_) => true,
-            Self::Refuse(why) => why != COPY,
+            Self::Reject(why) => why != COPY,
             Self::Ignore | Self::Reserve | Self::Release | Self::LookAgain => false,
         }
     }
@@ -132,12 +132,12 @@ pub(super) fn decide(row: Row, link: Link, files: Files, trigger: Trigger) -> Ac
     let was_there = row.id().map(Link::Linked) == Some(link);
     match files.found {
         _ if !is_concerned => Action::Ignore,
-        Found::Copy => Action::Refuse(COPY),
-        Found::Placeholder if is_foreign => Action::Refuse(COPY),
+        Found::Copy => Action::Reject(COPY),
+        Found::Placeholder if is_foreign => Action::Reject(COPY),
         _ if files.has_unfinished_side_file => Action::Wait(SIDE_FILE_OPEN),
         Found::Other => Action::Import,
-        Found::Nothing | Found::Empty if was_there => Action::Refuse(EMPTIED),
-        _ if files.has_log => Action::Refuse(STRAY_LOG),
+        Found::Nothing | Found::Empty if was_there => Action::Reject(EMPTIED),
+        _ if files.has_log => Action::Reject(STRAY_LOG),
         Found::Empty => Action::Create,
         _ => Action::Open,
     }
@@ -145,7 +145,7 @@ pub(super) fn decide(row: Row, link: Link, files: Files, trigger: Trigger) -> Ac
 
 #[cfg(test)]
 mod tests {
-    use super::Action::{Create, Ignore, Import, LookAgain, Open, Refuse, Release, Reserve, Wait};
+    use super::Action::{Create, Ignore, Import, LookAgain, Open, Reject, Release, Reserve, Wait};
     use super::*;
 
     #[test]
@@ -167,11 +167,11 @@ mod tests {
             (absent, none, nothing, [Release, Ignore, Open]),
             (absent, none, empty, [Release, Ignore, Create]),
             (absent, none, other, [Release, Ignore, Import]),
-            (absent, none, placeholder, [Release, Ignore, Refuse(COPY)]),
+            (absent, none, placeholder, [Release, Ignore, Reject(COPY)]),
             (absent, Link::Unscanned, placeholder, [Release, Ignore, Open]),
             (absent, freed, other, [Reserve, Import, Import]),
             (absent, freed, growing, [LookAgain, Create, Create]),
-            (absent, freed, placeholder, [Release, Refuse(COPY), Refuse(COPY)]),
+            (absent, freed, placeholder, [Release, Reject(COPY), Reject(COPY)]),
             (Row::Deleted, linked, placeholder, [Release, Open, Open]),
             (Row::Deleted, none, other, [Reserve, Import, Import]),
             (Row::Deleted, none, old, [Release, Import, Import]),
@@ -181,10 +181,10 @@ mod tests {
             (live, none, nothing, [Release, Open, Open]),
             (live, Link::Linked(two), empty, [Release, Create, Create]),
             (live, linked, placeholder, [Release, Open, Open]),
-            (live, linked, nothing, [Release, Refuse(EMPTIED), Refuse(EMPTIED)]),
-            (live, linked, empty, [Release, Refuse(EMPTIED), Refuse(EMPTIED)]),
-            (live, linked, copy, [Release, Refuse(COPY), Refuse(COPY)]),
-            (live, linked, logged, [Release, Refuse(STRAY_LOG), Refuse(STRAY_LOG)]),
+            (live, linked, nothing, [Release, Reject(EMPTIED), Reject(EMPTIED)]),
+            (live, linked, empty, [Release, Reject(EMPTIED), Reject(EMPTIED)]),
+            (live, linked, copy, [Release, Reject(COPY), Reject(COPY)]),
+            (live, linked, logged, [Release, Reject(STRAY_LOG), Reject(STRAY_LOG)]),
             (live, linked, other, [Release, Import, Import]),
         ] {
             let triggers = [Trigger::Changed, Trigger::Settled, Trigger::Open];

@@ -31,7 +31,7 @@ pub(super) fn remove_draft(directory: &Path) -> io::Result<()> {
 }
 
 /// A failed import, which is remembered because each attempt reads the whole file.
-struct Refusal {
+struct Rejection {
     versions: Vec<Version>,
     /// The database that had the name, and its size limit.
     database: Option<(DatabaseId, u64)>,
@@ -41,18 +41,18 @@ struct Refusal {
 /// What the earlier attempts for a name have left.
 #[derive(Default)]
 pub(super) struct History {
-    refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
     /// An import whose file has changed before it was set aside.
     unfinished: Option<Imported>,
 }
 
 impl History {
     pub(super) const fn is_empty(&self) -> bool {
-        self.refusal.is_none() && self.unfinished.is_none()
+        self.rejection.is_none() && self.unfinished.is_none()
     }
 
-    pub(super) fn forget_refusal(&mut self) {
-        self.refusal = None;
+    pub(super) fn forget_rejection(&mut self) {
+        self.rejection = None;
     }
 }
 
@@ -101,11 +101,11 @@ impl Import {
         let database = catalog.describe_here(&self.name);
         let database = database.map(|it| (it.id, it.bytes_max));
         // The deletion of a database must not bring back an old file that was in its way.
-        if let Some(refusal) = &self.history.refusal
-            && refusal.versions == self.file.versions
-            && (refusal.database == database || !self.is_requested)
+        if let Some(rejection) = &self.history.rejection
+            && rejection.versions == self.file.versions
+            && (rejection.database == database || !self.is_requested)
         {
-            return Err(refusal.failure.clone());
+            return Err(rejection.failure.clone());
         }
         if self.is_older_than_deletion && !self.is_requested {
             return Err(rejected(
@@ -115,7 +115,7 @@ impl Import {
         }
         let outcome = self.replicate(catalog, database.is_some()).await;
         if let Some(failure) = outcome.as_ref().err().filter(|it| !is_temporary(it)) {
-            self.history.refusal = Some(Refusal {
+            self.history.rejection = Some(Rejection {
                 versions: self.file.versions.clone(),
                 database,
                 failure: failure.clone(),

@@ -99,7 +99,7 @@ impl Transport for FaultyTransport {
 
 async fn start_faulty(world: &mut World) -> (Vec<Node>, usize, usize) {
     world.configure = |_, options| {
-        if let Net::Links(links) = &mut options.surroundings.as_mut().unwrap().network {
+        if let Net::Links(links) = &mut options.platform.as_mut().unwrap().network {
             *links = Arc::new(FaultyTransport(links.clone()));
         }
     };

@@ -108,12 +108,12 @@ impl Names {
                     continue;
                 }
                 Ok(Action::Wait(why)) => Err(unavailable(why)),
-                Ok(Action::Refuse(why)) => Err(rejected(why)),
+                Ok(Action::Reject(why)) => Err(rejected(why)),
                 other => other.map(drop).map_err(rejected),
             };
             self.with(&name, |it| match result {
                 Ok(()) => it.history = History::default(),
-                Err(_) => it.history.forget_refusal(),
+                Err(_) => it.history.forget_rejection(),
             });
             self.conclude(&name, result.err());
         }
