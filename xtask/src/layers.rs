@@ -15,7 +15,7 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 43] = [
+const LEVELS: [(&str, u32); 48] = [
     ("async-impl", 0),
     ("env", 0),
     ("file-format", 0),
@@ -52,7 +52,12 @@ const LEVELS: [(&str, u32); 43] = [
     ("otlp", 40),
     ("webhook", 40),
     ("host", 45),
+    ("engine", 46),
+    ("feed", 48),
+    ("page-server", 48),
+    ("uploader", 48),
     ("node", 50),
+    ("mount-files", 52),
     ("server", 55),
     ("sqlrep", 58),
     ("bench", 60),
@@ -79,6 +84,7 @@ const RESTRICTED: [(&str, &[&str]); 4] = [
             "fuse",
             "user-file",
             "backup",
+            "mount-files",
             "server",
             "bench",
             "cli",

@@ -20,33 +20,29 @@ struct Layout {
 
 const LAYOUTS: &[Layout] = &[
     CORE,
+    ENGINE,
+    without_cycles("feed"),
+    without_cycles("page-server"),
+    without_cycles("uploader"),
+    without_cycles("mount-files"),
     NODE,
     HTTP_API,
     SERVER,
-    WAL_SM,
-    TRANSPORT_TCP,
-    HOST,
+    without_cycles("wal-sm"),
+    without_cycles("transport-tcp"),
+    without_cycles("host"),
     CLI,
     BACKUP,
 ];
 
-const HOST: Layout = Layout {
-    name: "host",
-    levels: &[],
-    allows_cycles: false,
-};
-
-const WAL_SM: Layout = Layout {
-    name: "wal-sm",
-    levels: &[],
-    allows_cycles: false,
-};
-
-const TRANSPORT_TCP: Layout = Layout {
-    name: "transport-tcp",
-    levels: &[],
-    allows_cycles: false,
-};
+/// Returns the layout of a crate whose modules have no levels.
+const fn without_cycles(name: &'static str) -> Layout {
+    Layout {
+        name,
+        levels: &[],
+        allows_cycles: false,
+    }
+}
 
 /// The table for this crate is in its `lib.rs`.
 const CLI: Layout = Layout {
@@ -113,7 +109,7 @@ const SERVER: Layout = Layout {
         ("rqlite_data", 3),
         ("succession", 3),
         ("webhook", 3),
-        ("mount", 4),
+        ("mounts", 4),
         ("seed_backup", 4),
         ("seed_configuration", 4),
         ("seed", 5),
@@ -163,31 +159,34 @@ const CORE: Layout = Layout {
     allows_cycles: true,
 };
 
+const ENGINE: Layout = Layout {
+    name: "engine",
+    levels: &[
+        ("settings", 1),
+        ("activity", 2),
+        ("machine", 2),
+        ("storage", 2),
+        ("peer", 3),
+        ("requests", 4),
+        ("session", 5),
+    ],
+    allows_cycles: false,
+};
+
 const NODE: Layout = Layout {
     name: "node",
     levels: &[
-        ("settings", 1),
-        ("directory", 2),
-        ("machine", 2),
-        ("storage", 2),
-        ("activity", 2),
-        ("peer", 3),
-        ("requests", 4),
-        ("backup", 4),
-        ("changes", 4),
-        ("extensions", 4),
-        ("mirror", 4),
-        ("stale_indexes", 4),
-        ("session", 5),
-        ("files", 5),
-        ("cluster", 5),
-        ("check", 5),
-        ("mount", 6),
-        ("initial_data", 6),
-        ("service", 7),
-        ("rendezvous", 7),
-        ("recovery", 8),
-        ("node", 9),
+        ("directory", 1),
+        ("extensions", 2),
+        ("stale_indexes", 2),
+        ("check", 3),
+        ("cluster", 3),
+        ("files", 3),
+        ("initial_data", 4),
+        ("rendezvous", 5),
+        ("service", 5),
+        ("recovery", 6),
+        ("node", 7),
     ],
     allows_cycles: false,
 };

@@ -35,65 +35,39 @@
 //! This crate does not parse flags, serve HTTP, handle signals or configure logging.
 #![forbid(unsafe_code)]
 
-mod activity;
-mod backup;
-mod changes;
 pub mod check;
 mod cluster;
 pub mod directory;
-mod error;
 mod extensions;
 mod files;
 #[doc(hidden)]
 pub mod initial_data;
-mod inline;
-mod invariant;
-mod job;
-mod lazy_worker;
-mod machine;
-mod mirror;
-mod mount;
 mod node;
 mod options;
-mod peer;
 pub mod recovery;
 pub mod rendezvous;
-mod requests;
+mod retention_options;
 mod service;
-mod session;
-mod settings;
 mod stale_indexes;
-mod storage;
-mod tasks;
-mod timeouts;
 
-#[doc(hidden)]
-pub use backup::LastNode;
 pub use cluster::JoinState;
-pub use error::{Failure, NodeError, listen_remedy};
-pub use inline::mark_client_thread;
-pub use mount::{BoardFile, PageService, PageServiceOptions};
-#[doc(hidden)]
-pub use mount::{CacheMemory, MountRecord};
-#[doc(hidden)]
-pub use node::Ancestry;
-pub use node::Node;
-#[doc(hidden)]
-pub use node::{MountedDatabase, NamedMounts};
-#[doc(hidden)]
-pub use options::OwnSockets;
-pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
-pub use session::SESSIONS_MAX;
-pub use settings::{BACKUP_RETENTION, ClusterSettings, Difference};
-#[doc(hidden)]
+pub use node::{Ancestry, MountedDatabase, NamedMounts, Node};
+pub use options::{Net, NodeOptions, OwnSockets, Platform, Profile};
 pub use sqlrep_disk::SharedFile;
-#[doc(inline)]
-pub use sqlrep_host::duties::Lineage;
-#[doc(hidden)]
-pub use sqlrep_host::duties::{ExposureError, OpenPorts, Port, check_exposure};
+pub use sqlrep_engine::inline::mark_client_thread;
+pub use sqlrep_engine::peer::JoinAuthorizer;
+pub use sqlrep_engine::session::SESSIONS_MAX;
+pub use sqlrep_engine::settings::{BACKUP_RETENTION, ClusterSettings, Difference};
+pub use sqlrep_engine::{
+    Failure, Mode, NodeError, QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX, listen_remedy,
+};
+pub use sqlrep_host::duties::{ExposureError, Lineage, OpenPorts, Port, check_exposure};
+pub use sqlrep_page_server::{
+    BoardFile, CacheMemory, MountRecord, PageService, PageServiceOptions,
+};
 pub use sqlrep_replica::CheckpointPolicy;
 pub use sqlrep_transport_tcp::LinkTls;
-pub use timeouts::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};
+pub use sqlrep_uploader::{ContinuousBackup, LastNode};
 
 /// The version of this release, as reported by `/status` and to other nodes.
 pub const RELEASE: &str = concat!("v", env!("CARGO_PKG_VERSION"));

@@ -1,8 +1,6 @@
 //! The options that a node is started with.
 
-use crate::NodeError;
-use async_trait::async_trait;
-use sqlrep_backup::Levels;
+use crate::{ContinuousBackup, JoinAuthorizer, Mode, NodeError};
 use sqlrep_core::{KeyLimits, NodeId, Settings, Transport, has_host_name};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Clock, Env};
@@ -14,46 +12,8 @@ use sqlrep_transport_tcp::{LinkTls, Sockets};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The replication mode, which is the same on all nodes of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    /// The log contains SQL statements, which every node executes.
-    Statement,
-    /// The leader executes SQL, and the log contains the changed pages.
-    Page,
-}
-
-impl Mode {
-    /// The mode of a new data directory, unless the options name one.
-    pub(crate) const DEFAULT: Self = Self::Page;
-}
-
-impl fmt::Display for Mode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Statement => "statement",
-            Self::Page => "page",
-        })
-    }
-}
-
-impl FromStr for Mode {
-    type Err = NodeError;
-
-    fn from_str(text: &str) -> Result<Self, NodeError> {
-        match text {
-            "statement" => Ok(Self::Statement),
-            "page" => Ok(Self::Page),
-            other => Err(NodeError::rejected(format!(
-                "invalid mode {other:?}: expected statement or page"
-            ))),
-        }
-    }
-}
 
 /// A set of heartbeat and election timeouts for a type of deployment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,35 +48,6 @@ pub enum Net {
     Sockets(Arc<dyn Sockets>),
 }
 
-/// The destination and schedule of a continuous backup. It must be the same on all nodes.
-#[derive(Clone, Debug)]
-pub struct ContinuousBackup {
-    /// The destination, which uses Litestream's layout.
-    pub store: Arc<dyn sqlrep_backup::Store>,
-    /// Minimum interval between uploads. The first upload after an idle period starts immediately.
-    pub interval: Duration,
-    /// The schedule for compaction and full snapshots. Its retention is only this node's proposal
-    /// for the cluster setting `backup_retention`.
-    pub levels: Levels,
-    /// Interval at which the newest state is read back and verified. `None` disables verification.
-    pub prove: Option<Duration>,
-}
-
-impl ContinuousBackup {
-    /// Returns a backup to `store` with the default schedule, whose interval matches Litestream's
-    /// `sync-interval`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(store: Arc<dyn sqlrep_backup::Store>) -> Self {
-        Self {
-            store,
-            interval: Duration::from_secs(1),
-            levels: Levels::default(),
-            prove: Some(Duration::from_secs(24 * 3600)),
-        }
-    }
-}
-
 /// A replacement for the host's disk, network and clock. It is used for simulations, and for
 /// running several nodes in one process without sockets.
 #[derive(Clone)]
@@ -143,33 +74,6 @@ pub struct OwnSockets(pub Arc<dyn Sockets>);
 impl fmt::Debug for OwnSockets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("OwnSockets")
-    }
-}
-
-/// Authenticates and authorizes joining nodes in clusters that do not use certificates for this
-/// purpose.
-#[async_trait]
-pub trait JoinAuthorizer: fmt::Debug + Send + Sync {
-    /// Returns the credentials that this node presents when it joins a cluster. They may be empty.
-    fn pass(&self) -> Vec<u8>;
-
-    /// Checks whether a node with the credentials `pass` may join as a voter or as a read replica.
-    /// The error message is sent to that node.
-    async fn admits(&self, pass: &[u8], voter: bool) -> Result<(), String>;
-
-    /// Returns a proof, addressed to the node `to`, that both nodes authorize their clients by the
-    /// same rules. A read replica may forward writes and cluster changes only if it has such a
-    /// proof, or credentials that would let it join as a voter. The proof must not be valid for any
-    /// other recipient. The default implementation returns no proof.
-    fn prove(&self, to: NodeId) -> Vec<u8> {
-        let _ = to;
-        Vec::new()
-    }
-
-    /// Returns whether `proof` is a valid [proof](Self::prove) for this node, whose ID is `own`.
-    fn verify(&self, own: NodeId, proof: &[u8]) -> bool {
-        let _ = (own, proof);
-        false
     }
 }
 

@@ -1,6 +1,7 @@
 //! The error type of this crate.
 
 use sqlrep_env::Retry;
+use sqlrep_mount_files::MountError;
 use sqlrep_node::{Failure, Mode, NodeError, OpenPorts};
 use std::io;
 use std::path::PathBuf;
@@ -70,6 +71,15 @@ pub enum ServerError {
     /// The running node failed. It was not shut down, and the process should exit.
     #[error("{}; the node is stopping", describe(.0))]
     Failure(Failure),
+}
+
+impl From<MountError> for ServerError {
+    fn from(error: MountError) -> Self {
+        match error {
+            MountError::Options(message) => Self::Options(message),
+            MountError::Node(error) => Self::Node(error),
+        }
+    }
 }
 
 impl ServerError {

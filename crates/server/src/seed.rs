@@ -5,7 +5,6 @@
 
 use crate::error::ServerError;
 use crate::local_file::LocalFile;
-use crate::mount::{MoveIn, admit_seed, marked_cluster};
 use crate::options::{LEAVE_TIMEOUT, Seed, ServerOptions};
 use crate::seed_backup::restore_default;
 use crate::seed_configuration;
@@ -18,6 +17,7 @@ use sqlrep_backup::{
     create_temp_file, decrypt_if_encrypted, is_encrypted,
 };
 use sqlrep_core::ClusterId;
+use sqlrep_mount_files::{MoveIn, admit_seed, marked_cluster};
 use sqlrep_node::Node;
 use sqlrep_node::initial_data::{InitialDataError, Source, SourceError};
 use sqlrep_service::ByteStream;
@@ -209,7 +209,7 @@ impl Source for SeedSource<'_> {
                 None
             });
         }
-        admit_seed(self.node, self.options, self.origin)?;
+        admit_seed(self.node, &self.options.for_mounts(), self.origin)?;
         let path = fetched.path().to_owned();
         let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
         Ok(Some(opened.await??.into_stream()))

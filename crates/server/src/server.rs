@@ -14,7 +14,6 @@
 
 use crate::error::ServerError;
 use crate::join_auth::UserJoinAuthorizer;
-use crate::mount::{Mounts, move_in, move_in_named};
 use crate::options::{HTTP, LEAVE_TIMEOUT, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
@@ -25,6 +24,7 @@ use crate::{
 };
 use futures_util::future::{OptionFuture, join_all};
 use sqlrep_http_api::Api;
+use sqlrep_mount_files::{Mounts, move_in, move_in_named};
 use sqlrep_node::{Mode, Node, NodeError};
 use sqlrep_service::Listener;
 use sqlrep_transport_tcp::binding;
@@ -227,9 +227,17 @@ async fn serve<E: From<ServerError>>(
     let signals = options.stop_on_signal.then(Signals::listen);
     let mut signals = signals.transpose().map_err(ServerError::Runtime)?;
     let sockets = Sockets::bind(&mut options, clients).await?;
-    let mut moving = move_in(&mut options)?;
-    let mut named_moves = move_in_named(&options)?;
-    let mut mounts = Mounts::bind(&mut options)?;
+
+    // A file that moves into a mount is renamed, and then loaded under its new name.
+    let mut for_mounts = options.for_mounts();
+    let mut moving = move_in(&mut for_mounts).map_err(ServerError::from)?;
+    if let Some(file) = &for_mounts.seed_file {
+        options.seed = Some(crate::options::Seed::File(file.clone()));
+    }
+    let mut named_moves = move_in_named(&for_mounts).map_err(ServerError::from)?;
+    let bound = Mounts::bind(&for_mounts, || options.reserve_shared_cache());
+    let mut mounts = bound.map_err(ServerError::from)?;
+
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
@@ -259,12 +267,15 @@ async fn serve<E: From<ServerError>>(
     let mut notify = Box::pin(systemd::report(node.admin(), options.notify_socket.clone()));
     let load = async {
         seed::load(node, &options, &mut moving).await?;
-        moving.finish(node).await?;
+        moving.finish(node).await.map_err(ServerError::from)?;
         if let Some(import) = import {
             import.finish(node, &options.node.directory).await?;
         }
         for moving in &mut named_moves {
-            moving.import(node, &options).await?;
+            moving
+                .import(node, &for_mounts)
+                .await
+                .map_err(ServerError::from)?;
         }
         Ok::<_, ServerError>(())
     };
@@ -283,7 +294,7 @@ async fn serve<E: From<ServerError>>(
         let reset = mode.map(|mode| Err(reset_for(mode, &options)));
         return Ok(reset.or(loaded).unwrap_or(stopped)?);
     }
-    mounts.serve(node, clients)?;
+    mounts.serve(node, clients).map_err(ServerError::from)?;
     server.mount_obstacles = mounts.obstacles();
     // The node may still reject its own cluster and exit, so it must not acknowledge writes yet.
     node.initial_data().hold_clients(mounts.are_waiting());
@@ -295,7 +306,7 @@ async fn serve<E: From<ServerError>>(
         never = guard => match never {},
         () = wait_for_signal(&mut signals) => Ok(()),
         () = Box::pin(server.run_scheduled_tasks(&options)) => Ok(()),
-        error = Box::pin(mounts.watch(node, &options)) => Err(error.into()),
+        error = Box::pin(mounts.watch(node, &for_mounts)) => Err(ServerError::from(error).into()),
         error = wait_for_join_error(node) => {
             let Some(mode) = mode_to_adopt(node, &options) else {
                 return Err(ServerError::Node(error).into());

@@ -23,7 +23,7 @@ use crate::sockets::SimulatedSockets;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_core::{ClusterId, IdempotencyKey, ReadBound, ReadLevel};
+use sqlrep_core::{ClusterId, IdempotencyKey};
 use sqlrep_disk::Loss;
 use sqlrep_node::initial_data::{InitialDataError, Source, SourceError};
 use sqlrep_node::{Mode, Node, PageServiceOptions};

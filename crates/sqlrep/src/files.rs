@@ -111,7 +111,7 @@ impl Transfer {
                 sqlrep_server::LocalFile::open(&path).map_err(sqlrep_user_file::paths::at(&path))
             });
             let file = file.await?.into_stream();
-            match self.database.admin.load(file, options).await {
+            match self.database.admin.load(file, options.clone()).await {
                 Ok((loaded, _)) => break loaded,
                 Err(error) => self.back_off(error, &mut failures).await?,
             }

@@ -36,14 +36,17 @@ const ENTRY_POINTS: &str = "
 | The list of commands, or the examples in the help | `crates/cli/src/command_line` |
 | A metric | `crates/service/src/metrics.rs` declares it, and `docs/reference/metrics.md` describes it. A counter's name ends in `_total`. `crates/node/src/service/status.rs` collects the node's values, and `crates/http-api/src/monitoring/metrics.rs` those of the HTTP API. |
 | An HTTP endpoint | `crates/http-api/src/routes.rs` |
-| A setting of the whole cluster | `crates/node/src/settings` |
+| A setting of the whole cluster | `crates/engine/src/settings` |
 | An end-to-end test | See [the tests](../tests/README.md). |
 
 [Architecture](../ARCHITECTURE.md) explains how the crates work together.
 ";
 
 const AREAS: [(&str, &str); 9] = [
-    ("Assembling a node", "sqlrep server node host"),
+    (
+        "Assembling a node",
+        "sqlrep server node host engine feed page-server uploader mount-files",
+    ),
     (
         "Client protocols and telemetry",
         "http-api hrana dqlite otlp connection service access",

@@ -75,9 +75,13 @@ const REPLICATION: Paths = &[
     "crates/changes/src/",
     "crates/core/src/",
     "crates/disk/src/",
+    "crates/engine/src/",
     "crates/env/src/",
+    "crates/feed/src/",
     "crates/host/src/duties/",
     "crates/node/src/",
+    "crates/page-server/src/",
+    "crates/uploader/src/",
     "crates/raft-log/src/",
     "crates/replica/src/",
     "crates/row-diff/src/",
@@ -106,7 +110,7 @@ const SIMULATION: &[Paths] = &[
 const BACKUP: Paths = &[
     "crates/backup/src/",
     "crates/ltx/src/",
-    "crates/node/src/backup/",
+    "crates/uploader/src/",
 ];
 const LITESTREAM: &[Paths] = &[
     BACKUP,
@@ -119,24 +123,29 @@ const LITESTREAM: &[Paths] = &[
 const HTTP: Paths = &["crates/access/src/", "crates/http-api/src/"];
 /// What every client protocol relies on, and the code that installs and runs the clients.
 const SERVICE: Paths = &[
-    "crates/node/src/requests/",
+    "crates/engine/src/requests/",
     "crates/node/src/service/",
-    "crates/node/src/session/",
+    "crates/engine/src/session/",
     "crates/service/src/",
     "xtask/src/clients",
 ];
 const MOUNTS: Paths = &[
     "crates/extension/src/",
     "crates/file-format/src/",
-    "crates/node/src/mount/",
+    "crates/page-server/src/",
     "crates/pages-wire/src/",
-    "crates/server/src/mount/",
+    "crates/mount-files/src/",
     "crates/user-file/src/",
     "tests/apps/",
     "xtask/src/apps",
 ];
 /// What every end-to-end test runs.
-const END_TO_END: Paths = &["crates/cli/src/", "crates/server/src/", "tests/tests/"];
+const END_TO_END: Paths = &[
+    "crates/cli/src/",
+    "crates/mount-files/src/",
+    "crates/server/src/",
+    "tests/tests/",
+];
 const INSTALLATION: &[Paths] = &[
     MANIFESTS,
     &[
@@ -378,7 +387,11 @@ const SUITES: &[Suite] = &[
     ]),
     Suite::new("planted", "cargo xtask planted").watches(&[&[
         "crates/core/",
+        "crates/engine/",
+        "crates/feed/",
         "crates/node/",
+        "crates/page-server/",
+        "crates/uploader/",
         "crates/raft-log/",
         "crates/store/",
         "crates/vfs/",

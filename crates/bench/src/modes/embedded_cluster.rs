@@ -10,7 +10,7 @@ use crate::network::{Addresses, Relays, allocate_addresses};
 use crate::slice::{Latencies, Slice};
 use crate::{BenchError, cpu};
 use futures_util::future::try_join_all;
-use sqlrep_core::{ReadBound, ReadLevel, Retry};
+use sqlrep_core::{ReadLevel, Retry};
 use sqlrep_env::{Clock, Env, Moment, memory};
 use sqlrep_node::{Node, NodeOptions};
 use sqlrep_replica::LocalReader;

@@ -46,7 +46,7 @@ impl Client {
         let dqlite = dqlite.clone();
         tokio::spawn(async move {
             dqlite
-                .serve_connection(far, String::new(), std::future::pending())
+                .serve_connection(far, Default::default(), std::future::pending())
                 .await
         });
         near.write_all(&first).await.unwrap();

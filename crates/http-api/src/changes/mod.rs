@@ -23,7 +23,7 @@ use hyper::StatusCode;
 use hyper::body::Frame;
 use hyper::header::{ACCEPT, CACHE_CONTROL, CONNECTION, HeaderName, HeaderValue};
 use request::{StreamRequest, TableFilter};
-use sqlrep_core::{ReadBound, ReadLevel, Retry};
+use sqlrep_core::{ReadLevel, Retry};
 use sqlrep_service::catalog::DatabaseError;
 use sqlrep_service::{Database, FeedError, QueryOptions};
 use sqlrep_sql::{Outcome, Request, Value};

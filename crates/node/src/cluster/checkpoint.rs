@@ -3,9 +3,9 @@
 
 use super::admin_error;
 use crate::Mode;
-use crate::machine::Member;
-use crate::storage::Storage;
 use sqlrep_core::Route;
+use sqlrep_engine::machine::Member;
+use sqlrep_engine::storage::Storage;
 use sqlrep_service::AdminError;
 use std::time::Duration;
 

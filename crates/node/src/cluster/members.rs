@@ -2,9 +2,11 @@
 //! member by its user-visible ID.
 
 use super::admin_error;
-use crate::peer::{self, AdvertisedAddresses, Description, PeerRequest, PeerResponse, Peers};
 use futures_util::future::join_all;
 use sqlrep_core::{Comparison, MemberStatus, NodeId};
+use sqlrep_engine::peer::{
+    self, AdvertisedAddresses, Description, PeerRequest, PeerResponse, Peers,
+};
 use sqlrep_service::{AdminError, NodeStatus};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Joins or forms a cluster, and watches its membership and settings.
 
 use crate::directory::IdentityWriter;
-use crate::machine::{Machine, Member};
-use crate::settings::ClusterSettings;
 use crate::{Failure, Lineage};
 use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError};
+use sqlrep_engine::machine::{Machine, Member};
+use sqlrep_engine::settings::ClusterSettings;
 use sqlrep_host::duties::{ClusterWatch, RivalWatch, enter_cluster};
 use sqlrep_service::TWO_VOTERS;
 use std::sync::Arc;

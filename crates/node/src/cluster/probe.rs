@@ -6,10 +6,10 @@
 //! result of the previous check.
 
 use super::settings_change::SettingsChanges;
-use crate::peer::{self, PeerRequest, PeerResponse, Peers};
-use crate::requests::{InitialDataGate, handle_read_failure};
-use crate::storage::Storage;
 use sqlrep_core::{NodeId, PeerError};
+use sqlrep_engine::peer::{self, PeerRequest, PeerResponse, Peers};
+use sqlrep_engine::requests::{InitialDataGate, handle_read_failure};
+use sqlrep_engine::storage::Storage;
 use sqlrep_env::{Actor, Lock};
 use sqlrep_replica::LocalReader;
 use sqlrep_service::Health;

@@ -5,9 +5,9 @@
 
 use super::SettingsChanges;
 use crate::NodeOptions;
-use crate::backup::RetentionChanges;
 use crate::directory::{Identity, IdentityWriter};
-use crate::settings::{BACKUP_RETENTION, Retention, SharedSettings};
+use sqlrep_engine::settings::{BACKUP_RETENTION, Retention, SharedSettings};
+use sqlrep_uploader::RetentionChanges;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -3,8 +3,8 @@
 //! The leader waits until every member runs this release. Until then a node may still be
 //! downgraded, and the previous release drops the record that an operator has turned a setting off.
 
-use crate::peer::Peers;
-use crate::settings::{ClusterSettings, SharedSettings};
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::settings::{ClusterSettings, SharedSettings};
 use sqlrep_sql::Rules;
 use std::time::Duration;
 

@@ -6,13 +6,13 @@
 //! A reloaded backup key begins to encrypt only when the other voters have it, so that any of them
 //! can continue the backup. Each node decides that for itself.
 
-use crate::lazy_worker::LazyWorker;
-use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers};
 use crate::{JoinAuthorizer, NodeOptions};
 use futures_util::future::join_all;
 use sqlrep_backup::Store;
 use sqlrep_backup::rotation::Keyring;
 use sqlrep_core::NodeId;
+use sqlrep_engine::lazy_worker::LazyWorker;
+use sqlrep_engine::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers};
 use sqlrep_env::Lock;
 use sqlrep_service::monitor::{Problem, ProblemKind};
 use std::sync::Arc;

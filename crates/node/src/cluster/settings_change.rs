@@ -9,8 +9,8 @@
 use super::admin_error;
 use crate::NodeError;
 use crate::directory::{Identity, IdentityWriter};
-use crate::peer::Peers;
-use crate::settings::{ClusterSettings, DEFAULT_ALIASES, SWITCHES, SharedSettings, Values};
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::settings::{ClusterSettings, DEFAULT_ALIASES, SWITCHES, SharedSettings, Values};
 use sqlrep_service::AdminError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,8 @@
 //! Decides whether a new cluster takes its time zone from the machine that forms it.
 
 use crate::NodeOptions;
-use crate::peer::Peers;
-use crate::settings::{LOCAL_TIME, switch_rules};
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::settings::{LOCAL_TIME, switch_rules};
 
 /// Returns whether `options` leave the time zone to the machine. A simulated node has no machine.
 pub(crate) fn leaves_time_zone_open(options: &NodeOptions) -> bool {

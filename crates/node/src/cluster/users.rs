@@ -4,12 +4,12 @@
 //! is still bringing up to date. A node that has lost its leader keeps using its copy, because its
 //! data is just as old.
 
-use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers};
-use crate::settings::{ClusterSettings, SharedSettings};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Catalog, CatalogChange, NodeId, UserChange, UserRecords};
+use sqlrep_engine::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers};
+use sqlrep_engine::settings::{ClusterSettings, SharedSettings};
 use sqlrep_service::users::{USERS_MAX, UserStore, UsersError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -123,7 +123,7 @@ impl UserStore for ClusterUsers {
         wait_max: Duration,
     ) -> Result<Vec<NodeId>, UsersError> {
         if self.settings.get().is_loading() {
-            return Err(unavailable(crate::requests::Closed::Pending));
+            return Err(unavailable(sqlrep_engine::requests::Closed::Pending));
         }
         if change.from.is_none() && self.catalog.borrow().users().all().len() >= USERS_MAX {
             return Err(UsersError::Rejected(format!(

@@ -1,9 +1,9 @@
 //! A node's view of the `identity` file, whose format belongs to [`IdentityFile`].
 
-use crate::settings::{ClusterSettings, Values};
 use crate::{Mode, NodeError};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_disk::Disk;
+use sqlrep_engine::settings::{ClusterSettings, Values};
 use sqlrep_host::duties::{self, IdentityFile};
 
 /// The file's version while the setting `databases` is on. Earlier releases reject it, before they

@@ -8,10 +8,10 @@
 //! polls carry its own mark to every member. A cluster without extensions sends nothing.
 
 use crate::NodeOptions;
-use crate::peer::{self, PeerRequest, PeerResponse, Peers};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::NodeId;
+use sqlrep_engine::peer::{self, PeerRequest, PeerResponse, Peers};
 use sqlrep_env::Lock;
 use sqlrep_service::{ExtensionFile, ExtensionStatus};
 use std::collections::BTreeMap;

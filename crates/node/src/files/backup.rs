@@ -3,13 +3,13 @@
 use super::scratch::{Scratch, ScratchSpace};
 use super::slots::{Slot, Slots};
 use super::{failed, replica_error, script_error, validate};
-use crate::machine::Member;
-use crate::requests::InitialDataGate;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use sqlrep_core::{LogIndex, ReadBound, ReadLevel};
+use sqlrep_engine::machine::Member;
+use sqlrep_engine::requests::InitialDataGate;
 use sqlrep_env::Actor;
 use sqlrep_replica::{DatabaseImage, Replica};
 use sqlrep_service::{Backup, BackupFormat, BackupOptions, ByteStream, FileError};

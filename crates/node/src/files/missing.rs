@@ -2,8 +2,8 @@
 //! of such a database is intact, but statements that need a missing part fail.
 
 use super::{failed, script_error};
-use crate::machine::Member;
 use sqlrep_core::{LogIndex, ReadBound, ReadLevel};
+use sqlrep_engine::machine::Member;
 use sqlrep_env::Actor;
 use sqlrep_replica::Replica;
 use sqlrep_service::FileError;

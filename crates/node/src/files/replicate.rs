@@ -6,11 +6,11 @@
 
 use super::turns::LoadTurns;
 use super::{failed, replica_error};
-use crate::peer::{self, LoadStep, PeerRequest, PeerResponse, Peers, StepResult};
-use crate::settings::SharedSettings;
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use sqlrep_core::{EntryId, NodeId, PeerError, Retry, WriteError};
+use sqlrep_engine::peer::{self, LoadStep, PeerRequest, PeerResponse, Peers, StepResult};
+use sqlrep_engine::settings::SharedSettings;
 use sqlrep_env::{Actor, Env};
 use sqlrep_replica::{DatabaseChunks, ReplicaError};
 use sqlrep_service::FileError;

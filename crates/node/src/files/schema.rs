@@ -3,7 +3,7 @@
 use super::scratch::Scratch;
 use super::{failed, store_error};
 use crate::Mode;
-use crate::storage::Storage;
+use sqlrep_engine::storage::Storage;
 use sqlrep_env::Lock;
 use sqlrep_service::FileError;
 use sqlrep_sql::{Rules, SchemaCheck};

@@ -20,12 +20,12 @@
 use super::failed;
 use super::load::Loads;
 use super::replicate::step_result;
-use crate::activity::Tracker;
-use crate::peer::{self, PeerRequest, Peers, StepResult};
-use crate::requests::{InitialDataGate, Queries, Writes};
-use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_core::{Cancellation, ReserveOptions, WriteError};
+use sqlrep_engine::activity::Tracker;
+use sqlrep_engine::peer::{self, PeerRequest, Peers, StepResult};
+use sqlrep_engine::requests::{InitialDataGate, Queries, Writes};
+use sqlrep_engine::storage::Storage;
 use sqlrep_lexer::{StatementKind, classify, unquote};
 use sqlrep_service::monitor::Caller;
 use sqlrep_service::{FileError, QueryOptions, Response, WriteOptions};
@@ -241,6 +241,7 @@ impl Vacuum {
                         entry: result?,
                         served_by: self.peers.address(leader),
                         replayed: false,
+                        failed: false,
                     });
                 }
             }

@@ -3,9 +3,9 @@
 use super::handle::InitialData;
 use crate::WRITE_WAIT_MAX;
 use crate::files::failed;
-use crate::settings::{BACKUP_RETENTION, ClusterSettings, DATABASES};
 use sqlrep_backup::configuration::Configuration;
 use sqlrep_core::UserChange;
+use sqlrep_engine::settings::{BACKUP_RETENTION, ClusterSettings, DATABASES};
 use sqlrep_service::FileError;
 use sqlrep_service::users::UserStore;
 

@@ -1,7 +1,7 @@
 //! Decides what a node that has a source of initial data does next.
 
-use crate::settings::{Phase, Record};
 use sqlrep_core::NodeId;
+use sqlrep_engine::settings::{Phase, Record};
 
 /// A node that has a source of initial data.
 #[derive(Clone, Copy)]

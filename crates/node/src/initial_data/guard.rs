@@ -5,10 +5,10 @@
 
 use super::POLL_INTERVAL;
 use super::handle::InitialData;
-use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse};
-use crate::requests::{Closed, EMPTY_CLUSTER};
 use futures_util::future::LocalBoxFuture;
 use sqlrep_core::ClusterId;
+use sqlrep_engine::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse};
+use sqlrep_engine::requests::{Closed, EMPTY_CLUSTER};
 use sqlrep_env::Backoff;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -4,12 +4,12 @@ use super::POLL_INTERVAL;
 use super::state::InitialState;
 use crate::cluster::{ClusterUsers, SettingsChanges};
 use crate::files::Loads;
-use crate::requests::InitialDataGate;
-use crate::settings::Phase;
 use async_trait::async_trait;
 use sqlrep_backup::Store;
 use sqlrep_backup::databases::Manifest;
 use sqlrep_core::ClusterId;
+use sqlrep_engine::requests::InitialDataGate;
+use sqlrep_engine::settings::Phase;
 use sqlrep_service::FileError;
 use std::sync::Arc;
 

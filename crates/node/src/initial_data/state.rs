@@ -1,11 +1,11 @@
 //! This node's request for initial data, and its view of the cluster's record.
 
 use crate::directory::REQUEST_FILE;
-use crate::peer::Peers;
-use crate::settings::{ClusterSettings, Phase, Record};
-use crate::storage::Storage;
 use bytes::Bytes;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::settings::{ClusterSettings, Phase, Record};
+use sqlrep_engine::storage::Storage;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

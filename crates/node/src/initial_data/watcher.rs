@@ -2,10 +2,10 @@
 
 use super::RETRY_INTERVAL;
 use super::state::{InitialState, View};
-use crate::settings::{ClusterSettings, Phase, Record};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sqlrep_core::{CatalogChange, NodeId};
+use sqlrep_engine::settings::{ClusterSettings, Phase, Record};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -5,26 +5,26 @@
 //! local copy of the database. `xtask/src/modules.rs` lists the levels of the modules.
 
 use super::open::Opened;
-use crate::activity::Tracker;
-use crate::backup::Backups;
-use crate::changes::Feed;
 use crate::cluster::{ClusterUsers, Members, Probes, Roles, Secrets, SettingsChanges};
 use crate::extensions::ExtensionState;
 use crate::files::{Downloads, ScratchSpace};
 use crate::initial_data::InitialState;
-use crate::lazy_worker::LazyWorker;
-use crate::mount::NodeMounts;
-use crate::peer::{AdvertisedAddresses, Description, Peers};
-use crate::requests::InitialDataGate;
 use crate::service::{DatabaseFactory, Extras, NamedServices, NodeInfo, NodeService, Problems};
-use crate::session::{SessionContext, SessionRouter};
-use crate::storage::Storage;
-use crate::tasks::Tasks;
 use crate::{NodeError, NodeOptions};
 use sqlrep_core::Peer;
+use sqlrep_engine::activity::Tracker;
+use sqlrep_engine::lazy_worker::LazyWorker;
+use sqlrep_engine::peer::{AdvertisedAddresses, Description, Peers};
+use sqlrep_engine::requests::InitialDataGate;
+use sqlrep_engine::session::{SessionContext, SessionRouter};
+use sqlrep_engine::storage::Storage;
+use sqlrep_engine::tasks::Tasks;
 use sqlrep_env::MemoryBudget;
+use sqlrep_feed::Feed;
+use sqlrep_page_server::NodeMounts;
 use sqlrep_replica::{ReaderOptions, Readers};
 use sqlrep_service::monitor::ProblemKind;
+use sqlrep_uploader::Backups;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -80,7 +80,7 @@ pub(super) fn node_service(
                 http_address: own.http_address().to_owned(),
                 release: sqlrep_service::release::with_commit(crate::RELEASE),
             },
-            advertised: AdvertisedAddresses::new(options),
+            advertised: AdvertisedAddresses::new(options.advertised.clone()),
         },
         users: Arc::new(ClusterUsers::new(
             peers.clone(),

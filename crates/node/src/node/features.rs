@@ -3,13 +3,13 @@
 
 use super::handle::Node;
 use super::named_mount::NamedMounts;
-use crate::backup::confirm_leadership;
 use crate::initial_data::InitialData;
 use crate::{NodeError, PageService, PageServiceOptions};
 use futures_util::future::BoxFuture;
 use sqlrep_backup::BackupError;
 use sqlrep_core::{ReadLevel, Term};
 use sqlrep_service::{AutoBackupStatus, FileError, Task, TaskOutcome};
+use sqlrep_uploader::confirm_leadership;
 
 impl Node {
     /// Returns a service for the connections of `libsqlrep`. Its background task runs on the

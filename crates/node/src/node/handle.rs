@@ -1,15 +1,14 @@
 //! The public handle of a running node.
 
-use crate::backup::BackupThread;
 use crate::directory::DirectoryLock;
-use crate::machine::Machine;
-use crate::mount::PagesStop;
 use crate::service::NodeService;
 use crate::{Failure, JoinState, Mode, NodeError};
 use futures_util::future::LocalBoxFuture;
 use sqlrep_core::{IdempotencyKey, LogStore, MemberError, NodeId, ReadError, WriteError};
 use sqlrep_disk::Disk;
+use sqlrep_engine::machine::Machine;
 use sqlrep_env::Env;
+use sqlrep_page_server::PagesStop;
 use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::LocalReader;
 use sqlrep_service::{
@@ -17,6 +16,7 @@ use sqlrep_service::{
     WriteOptions,
 };
 use sqlrep_sql::Request;
+use sqlrep_uploader::BackupThread;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;

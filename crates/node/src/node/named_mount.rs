@@ -1,10 +1,10 @@
 //! Finds the database of a mount by its name.
 
-use crate::mount::{MountRecord, Mounts, check_mode};
 use crate::service::NodeService;
 use crate::{NodeError, PageService, PageServiceOptions};
 use futures_util::future::BoxFuture;
 use sqlrep_core::{Binding, DatabaseId};
+use sqlrep_page_server::{MountRecord, Mounts, check_mode};
 use sqlrep_pages_wire::singleton::{Reply, Request};
 use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError};
 use std::sync::{Arc, Weak};

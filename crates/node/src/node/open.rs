@@ -5,16 +5,16 @@
 //! it, and the store is opened before the log. A log that is ahead of the store is replayed,
 //! whereas `core` rejects a store that is ahead of the log.
 
-use crate::changes::Recorder;
 use crate::cluster::{RetentionOption, SettingOptions};
 use crate::directory::{DirectoryLock, Identity, check_no_data, check_options, leave, platform};
-use crate::machine::{Kind, Machine};
 use crate::service::Replay;
-use crate::settings::{ClusterSettings, SharedSettings, Values, switch_rules};
 use crate::{Failure, Mode, Net, NodeError, NodeOptions, extensions, recovery};
 use sqlrep_core::{EntryId, LogStore, StateMachine};
 use sqlrep_disk::Disk;
+use sqlrep_engine::machine::{Kind, Machine};
+use sqlrep_engine::settings::{ClusterSettings, SharedSettings, Values, switch_rules};
 use sqlrep_env::Env;
+use sqlrep_feed::Recorder;
 use sqlrep_host::duties::{self, IdentityFile};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::Replica;

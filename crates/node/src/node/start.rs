@@ -4,26 +4,26 @@
 use super::assemble::node_service;
 use super::handle::Node;
 use super::open::{Opened, explain_denial, open};
-use crate::backup::{self, BackupThread, NamedTracker, RetentionChanges, Tracker};
 use crate::cluster::{
     MembershipWatcher, RetentionOption, apply_safe_defaults, join_cluster, leaves_time_zone_open,
 };
 use crate::directory::{Identity, IdentityWriter, leave};
-use crate::machine::{Kind, Machine, Member};
-use crate::mount::PagesStop;
-use crate::peer::{Authorizer, Peers, rules};
 use crate::recovery::peers;
 use crate::service::{NodeService, PeerHandler};
 use crate::{
-    JoinState, Net, NodeError, NodeOptions, extensions, initial_data, mirror, rendezvous,
-    stale_indexes,
+    JoinState, Net, NodeError, NodeOptions, extensions, initial_data, rendezvous, stale_indexes,
 };
 use futures_util::future::BoxFuture;
 use sqlrep_core::{
     BootstrapPlan, Genesis, LogStore, PanicAlarm, Parts, Peer, PeerService, Transport,
 };
+use sqlrep_engine::machine::{Kind, Machine, start_member};
+use sqlrep_engine::peer::{Authorizer, Peers, rules};
+use sqlrep_feed::mirror;
 use sqlrep_host::duties::{self, ClusterWatch, RivalWatch};
+use sqlrep_page_server::PagesStop;
 use sqlrep_transport_tcp::TcpTransport;
+use sqlrep_uploader::{self as backup, BackupThread, NamedTracker, RetentionChanges, Tracker};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::watch;
@@ -101,7 +101,7 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let takes_time_zone = opened.identity.cluster.0 == 0 && leaves_time_zone_open(&options);
     let handler = Arc::new(PeerHandler::new(authorizer, takes_time_zone));
     let parts = parts(&options, &opened, &network, handler.clone());
-    let member = Box::pin(Member::start(parts)).await;
+    let member = start_member(parts).await;
     let member = member.map_err(|error| duties::explain_start_failure(&opened.log, error))?;
     let tcp = network.tcp.as_ref();
     match &opened.machine.kind {
@@ -268,7 +268,7 @@ fn run(
         join_state,
         failed: [failed, cluster_failed],
         tasks,
-        pages_stop: PagesStop::new(),
+        pages_stop: PagesStop::default(),
         backup,
         disk,
         _lock: lock,

@@ -3,10 +3,10 @@
 use super::applying::ReplayRecorder;
 use super::skipped::SkippedEntries;
 use super::stopped::StoppedDirectory;
-use crate::machine::{Kind, Machine};
 use crate::{Mode, NodeError};
 use sqlrep_core::{Entry, EntryId, LogIndex, StateMachine};
 use sqlrep_disk::{Disk, RealDisk};
+use sqlrep_engine::machine::{Kind, Machine};
 use sqlrep_sql::Request;
 use sqlrep_store::{Options, Store};
 use std::path::Path;

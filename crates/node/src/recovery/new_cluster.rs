@@ -6,16 +6,16 @@
 //! reads the ID from the log.
 
 use super::stopped::{StoppedDirectory, log_error, wait};
-use crate::changes::mark_former_cluster;
 use crate::directory::Identity;
-use crate::machine::last_stamp;
 use crate::{Mode, NodeError};
 use sqlrep_core::{
     ClusterId, ClusterMember, Entry, EntryId, LogIndex, LogStore, NodeId, members_in_metadata,
     members_in_payload,
 };
 use sqlrep_disk::{Disk, RealDisk};
+use sqlrep_engine::machine::last_stamp;
 use sqlrep_env::{Env, UnixMillis};
+use sqlrep_feed::mark_former_cluster;
 use sqlrep_host::duties::{
     NOT_JOINED, append_new_cluster, clear_superseded, close_log, has_genesis,
 };

@@ -3,11 +3,13 @@
 use super::database::DatabaseService;
 use super::extras::Extras;
 use crate::Mode;
-use crate::activity::{Progress, Running, Texts, transaction_id};
-use crate::machine::Machine;
-use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers, Reported};
-use crate::session::canceled;
 use sqlrep_core::NodeId;
+use sqlrep_engine::activity::{Progress, Running, Texts, transaction_id};
+use sqlrep_engine::machine::Machine;
+use sqlrep_engine::peer::{
+    self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers, Reported,
+};
+use sqlrep_engine::session::canceled;
 use sqlrep_service::monitor::{Activity, ActivityId, ActivityKind, CancelOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

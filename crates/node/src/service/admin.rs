@@ -10,11 +10,11 @@ use crate::cluster::{
     ClusterUsers, Members, Probes, Roles, Secrets, SettingsChanges, checkpoint_all,
 };
 use crate::files::find_missing_parts;
-use crate::lazy_worker::LazyWorker;
-use crate::peer::Peers;
-use crate::session::SessionRouter;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, ClusterId, Comparison, LogIndex, NodeId};
+use sqlrep_engine::lazy_worker::LazyWorker;
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::session::SessionRouter;
 use sqlrep_service::{
     Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, ChangeFeed, FileError,
     Health, LoadOptions, Loaded, NodeStatus, Role as ServiceRole, Status, Task, TaskStatus,

@@ -1,14 +1,14 @@
 //! The components of a database, and its implementation of [`Database`] and [`Sessions`].
 
-use crate::activity::{QueuedWrite, Tracker};
 use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
-use crate::machine::Member;
-use crate::peer::Peers;
-use crate::requests::{InitialDataGate, Queries, Writes};
-use crate::session::{SessionOpener, SessionRouter, canceled};
-use crate::storage::Storage;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Cancellation, ReadError, WriteError};
+use sqlrep_engine::activity::{QueuedWrite, Tracker};
+use sqlrep_engine::machine::Member;
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::requests::{InitialDataGate, Queries, Writes};
+use sqlrep_engine::session::{SessionOpener, SessionRouter, canceled};
+use sqlrep_engine::storage::Storage;
 use sqlrep_service::monitor::{ActivityKind, Caller, Listing};
 use sqlrep_service::{
     BatchedWrite, CommitOptions, Committed, ConnectionDefaults, Database, FoundCommit, OpenOptions,

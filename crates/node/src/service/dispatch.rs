@@ -4,11 +4,11 @@ use super::admin::NodeService;
 use super::database::DatabaseService;
 use super::rewind::Rewind;
 use crate::cluster::founders_adopt_time_zone;
-use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
-use crate::settings::ClusterSettings;
 use bytes::Bytes;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, DatabaseId, NodeId, PeerService};
+use sqlrep_engine::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
+use sqlrep_engine::settings::ClusterSettings;
 use sqlrep_host::duties::with_machine_time_zone;
 use std::sync::{Arc, OnceLock, Weak};
 

@@ -1,10 +1,10 @@
 //! The features that a node has once. The feed serves only the default database.
 
-use crate::backup::Backups;
-use crate::changes::Feed;
 use crate::initial_data::InitialState;
-use crate::mirror::MirrorStatus;
-use crate::mount::NodeMounts;
+use sqlrep_feed::Feed;
+use sqlrep_feed::mirror::MirrorStatus;
+use sqlrep_page_server::NodeMounts;
+use sqlrep_uploader::Backups;
 use std::sync::Arc;
 
 pub(crate) struct Extras {

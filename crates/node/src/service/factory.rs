@@ -2,10 +2,10 @@
 
 use super::database::DatabaseService;
 use crate::files::{Downloads, LoadTurns, Loads, ScratchSpace, Slots, Vacuum};
-use crate::peer::Peers;
-use crate::requests::{InitialDataGate, Queries, Writes};
-use crate::session::{SessionContext, SessionOpener, SessionRouter};
-use crate::storage::Storage;
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::requests::{InitialDataGate, Queries, Writes};
+use sqlrep_engine::session::{SessionContext, SessionOpener, SessionRouter};
+use sqlrep_engine::storage::Storage;
 use sqlrep_env::{Latency, MemoryBudget, Pool};
 use sqlrep_replica::Readers;
 use std::sync::Arc;

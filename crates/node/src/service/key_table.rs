@@ -1,7 +1,7 @@
 //! Warns before the table of idempotency keys is full.
 
-use crate::settings::KEY_EXPIRY;
 use sqlrep_core::Role;
+use sqlrep_engine::settings::KEY_EXPIRY;
 use sqlrep_service::Status;
 use sqlrep_service::monitor::{Problem, ProblemKind};
 

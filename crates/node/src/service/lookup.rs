@@ -1,11 +1,11 @@
 //! Lookups and changes of the catalog, and the purge of deleted databases.
 
 use super::named_services::NamedServices;
-use crate::mirror::Mirrored;
 use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{
     Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, ReadError, WriteError,
 };
+use sqlrep_feed::mirror::Mirrored;
 use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, is_reservation, reservation};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,18 +2,18 @@
 
 use super::activity::{CANCEL_WAIT, LocalActivity, ask, merge};
 use super::admin::NodeService;
-use crate::backup::NOT_SHARED;
-use crate::peer::{MonitorCall, MonitorResponse};
-use crate::requests::Closed;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::NodeId;
+use sqlrep_engine::peer::{MonitorCall, MonitorResponse};
+use sqlrep_engine::requests::Closed;
 use sqlrep_service::Admin;
 use sqlrep_service::monitor::{
     Activity, ActivityId, CancelOutcome, Gathered, Grouping, LeaderStatus, Monitor, MountStatus,
     Problem, ProblemKind, ProblemSource, StatementTotals, Workload,
 };
+use sqlrep_uploader::NOT_SHARED;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,21 +6,20 @@
 use super::database::DatabaseService;
 use super::named_services::NamedServices;
 use super::rewind::Rewind;
-use crate::activity::QueuedWrite;
 use crate::files::find_missing_parts;
-use crate::peer::{SessionCall, unopened};
-use crate::session::SessionRouter;
 use sqlrep_async_impl::async_impl;
-use sqlrep_core::{Binding, DatabaseId, IdempotencyKey, ReadError, WriteError};
+use sqlrep_core::{Binding, DatabaseId, ReadError, WriteError};
+use sqlrep_engine::activity::QueuedWrite;
+use sqlrep_engine::peer::unopened;
+use sqlrep_engine::session::SessionRouter;
 use sqlrep_env::Lock;
 use sqlrep_service::catalog::{DatabaseAdmin, DatabaseError, NamedDatabase};
 use sqlrep_service::monitor::{Caller, Listing};
 use sqlrep_service::{
-    Backup, BackupOptions, BatchedWrite, ByteStream, CallNumber, ChangeFeed, CommitKind,
-    CommitName, CommitOptions, Committed, ConnectionDefaults, Database, End, FileError,
-    FoundCommit, LoadOptions, Loaded, OpenOptions, QueryOptions, Response, RewindOptions, Rewound,
-    RunOptions, Session, SessionError, SessionId, SessionOptions, Sessions, WriteOptions,
-    WriterWait,
+    Backup, BackupOptions, BatchedWrite, ByteStream, ChangeFeed, CommitKind, CommitOptions,
+    Committed, ConnectionDefaults, Database, End, FileError, FoundCommit, LoadOptions, Loaded,
+    OpenOptions, QueryOptions, Response, RewindOptions, Rewound, RunOptions, Session, SessionError,
+    SessionId, SessionOptions, Sessions, WriteOptions,
 };
 use sqlrep_sql::{Counters, Reply, Request};
 use std::sync::Arc;

@@ -7,12 +7,12 @@ use super::database::DatabaseService;
 use super::extras::Extras;
 use super::factory::DatabaseFactory;
 use crate::QUERY_WAIT_MAX;
-use crate::backup::Backups;
-use crate::changes::Feed;
-use crate::peer::Peers;
-use crate::storage::Storage;
 use sqlrep_core::{Binding, DatabaseId, ReadBound, ReadError, ReadLevel};
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::storage::Storage;
 use sqlrep_env::{Capacity, Lock};
+use sqlrep_feed::Feed;
+use sqlrep_uploader::Backups;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -6,13 +6,13 @@
 //! the gap that this leaves, so the replaced state stays restorable until it expires.
 
 use super::database::DatabaseService;
-use crate::backup::Backups;
-use crate::peer::{self, PeerRequest, PeerResponse, RewindResult};
 use sqlrep_backup::databases::{Manifest, database_store, read_manifest};
 use sqlrep_backup::{BackupError, FileId, Goal, Plan, Provenance, Store, Txid, restore};
 use sqlrep_core::{DatabaseId, LogIndex, ReserveOptions, Retry};
+use sqlrep_engine::peer::{self, PeerRequest, PeerResponse, RewindResult};
 use sqlrep_service::catalog::Allowance;
 use sqlrep_service::{FileError, NO_BACKUP, RewindOptions, RewindTarget, Rewound};
+use sqlrep_uploader::Backups;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

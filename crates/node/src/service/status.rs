@@ -5,13 +5,13 @@ use super::extras::Extras;
 use super::problems::is_reachable;
 use crate::cluster::Members;
 use crate::extensions::ExtensionState;
-use crate::machine::Machine;
-use crate::mirror::MirrorStatus;
-use crate::peer::Peers;
-use crate::tasks::Tasks;
 use sqlrep_core::{DirectoryId, LogIndex, LogStore, MemberStatus, NodeId, Role};
 use sqlrep_disk::{Disk, DiskError};
+use sqlrep_engine::machine::Machine;
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::tasks::Tasks;
 use sqlrep_env::{Clock, LatencyCounts, Moment, UnixMillis};
+use sqlrep_feed::mirror::MirrorStatus;
 use sqlrep_raft_log::RaftLog;
 use sqlrep_service::{
     Histogram, LogStatus, NodeStatus, NodeTls, Role as ServiceRole, SqliteStatus, Status,

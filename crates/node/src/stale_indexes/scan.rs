@@ -1,7 +1,7 @@
 //! Checks the indexes of one database on a worker.
 
-use crate::lazy_worker::LazyWorker;
 use sqlrep_alter::rebuild::Mismatch;
+use sqlrep_engine::lazy_worker::LazyWorker;
 use sqlrep_replica::Replica;
 use sqlrep_sql::Cancel;
 use sqlrep_vfs::{Connection, Kind};

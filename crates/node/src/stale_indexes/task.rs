@@ -3,11 +3,11 @@
 use super::record;
 use super::report::Report;
 use super::scan::{Failure, run, scan};
-use crate::lazy_worker::LazyWorker;
-use crate::peer::Peers;
-use crate::storage::Storage;
 use sqlrep_core::{Binding, DatabaseId};
 use sqlrep_disk::Disk;
+use sqlrep_engine::lazy_worker::LazyWorker;
+use sqlrep_engine::peer::Peers;
+use sqlrep_engine::storage::Storage;
 use sqlrep_env::{Backoff, Moment};
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::collections::{BTreeMap, BTreeSet};

@@ -16,7 +16,7 @@ pub use samples::{entry, failed, node, response_with, rows, session, status, tex
 pub use sqlite::SqliteBackend;
 
 use crate::{
-    Admin, AdminError, CallNumber, ChangeFeed, CommitKind, CommitName, CommitOptions, Committed,
+    Admin, AdminError, ChangeFeed, CommitKind, CommitName, CommitOptions, Committed,
     ConnectionDefaults, Database, FoundCommit, Health, NodeStatus, OpenOptions, QueryOptions,
     Response, Role, RunOptions, Session, SessionError, SessionId, SessionKind, SessionOptions,
     Sessions, Status, WriteOptions, WriterWait,

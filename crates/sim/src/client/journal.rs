@@ -349,6 +349,7 @@ impl JournalClient {
                 ..ReadBound::default()
             },
             run_max: Some(Duration::from_secs(1)),
+            ..QueryOptions::linearizable()
         };
         let request = Request {
             statements: vec![Statement::text(SELECT)],

@@ -418,6 +418,7 @@ impl Client {
                 ..ReadBound::default()
             },
             run_max: Some(Duration::from_secs(1)),
+            ..QueryOptions::linearizable()
         };
         let request = Request {
             statements: sql.iter().map(Statement::text).collect(),

@@ -43,7 +43,7 @@ impl Trap {
             let compiled = run(cc, include_str!("trap.c"));
             assert_eq!(compiled.code, Some(0), "{}", compiled.err);
         }
-        let level = "warn,sqlrep_core=info,sqlrep_node=info";
+        let level = "warn,sqlrep=info";
         vec![
             ("LD_PRELOAD", library.into()),
             ("SQLREP_LOG_LEVEL", level.into()),

@@ -5,12 +5,12 @@
 
 mod decision;
 
-use crate::peer::{self, PeerRequest, PeerResponse, Peers, RoleOffer};
-use crate::settings::SharedSettings;
 use crate::{JoinAuthorizer, NodeOptions};
 use decision::{Candidate, Change, Condition, decide};
 use futures_util::future::join_all;
 use sqlrep_core::{MemberStatus, NodeId, Term};
+use sqlrep_engine::peer::{self, PeerRequest, PeerResponse, Peers, RoleOffer};
+use sqlrep_engine::settings::SharedSettings;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -7,7 +7,9 @@ use super::world::{LIMIT, World, simulated};
 use sqlrep_core::{IdempotencyKey, Retry};
 use sqlrep_node::Node;
 use sqlrep_service::monitor::{Activity, ActivityKind, CancelOutcome};
-use sqlrep_service::{CommitOptions, RunOptions, SessionId, SessionOptions, WriteOptions};
+use sqlrep_service::{
+    BatchedWrite, CommitOptions, RunOptions, SessionId, SessionOptions, WriteOptions,
+};
 use sqlrep_sql::{Begin, Request};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -113,11 +115,11 @@ async fn hold_writer(node: &Node) -> SessionId {
 }
 
 /// Returns three writes, whose texts end in `c0`, `c1` and `c2`.
-fn batch(number: usize) -> Vec<(Request, IdempotencyKey)> {
+fn batch(number: usize) -> Vec<BatchedWrite> {
     let write = |at| {
         let insert = format!("INSERT INTO t (x) SELECT 1 AS c{at}");
         let key = IdempotencyKey::new(&format!("{number}-{at}"));
-        (request_of(&[&insert]), key.unwrap())
+        BatchedWrite::new(request_of(&[&insert]), key.unwrap())
     };
     (0..3).map(write).collect()
 }
@@ -261,9 +263,9 @@ fn transactions_and_queued_writes_name_their_database() {
                 .await
                 .unwrap();
             let queued = request_of(&["UPDATE t SET x = 1"]);
-            let write = sqlrep_service::BatchedWrite {
+            let write = BatchedWrite {
                 listing: database.list_queued(&queued, &Default::default()),
-                ..sqlrep_service::BatchedWrite::new(queued, IdempotencyKey::new(name).unwrap())
+                ..BatchedWrite::new(queued, IdempotencyKey::new(name).unwrap())
             };
             assert!(database.execute_batch(vec![write]).await[0].is_ok());
             let all = statistics().await;

@@ -3,7 +3,7 @@
 
 use super::mode::test_in_both_modes;
 use super::world::{World, rows, simulated};
-use sqlrep_core::{ReadBound, ReadLevel, Term, WriteError};
+use sqlrep_core::{ReadLevel, Term, WriteError};
 use sqlrep_node::Node;
 use sqlrep_service::QueryOptions;
 use sqlrep_sql::{Outcome, Request, Value};

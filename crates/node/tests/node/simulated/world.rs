@@ -3,7 +3,7 @@
 use super::mode::mode;
 use crate::SEGMENT_BYTES;
 use sqlrep_core::memory::{MemoryNetwork, RuntimeTimer};
-use sqlrep_core::{NodeId, ReadBound, ReadLevel};
+use sqlrep_core::{NodeId, ReadLevel};
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, Timer};
 use sqlrep_node::{ContinuousBackup, Net, Node, NodeError, NodeOptions, Platform};
