@@ -5,7 +5,6 @@
 pub(crate) const DEFAULT_DATABASE: &str = sqlrep_env::DatabaseId::DEFAULT_NAME;
 
 /// Returns whether `name` matches one of `patterns`, in which `*` stands for any text.
-#[doc(hidden)]
 #[must_use]
 pub fn matches_any(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| matches(pattern, name))

@@ -19,6 +19,8 @@
 //!
 //! The servers that use this crate decide which ports require TLS and which permissions a request
 //! needs.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod certificates;
@@ -27,11 +29,9 @@ mod databases;
 mod error;
 mod expiry;
 #[cfg(feature = "http")]
-#[doc(hidden)]
 pub mod http;
 #[cfg(feature = "jwt")]
 mod jwt;
-#[doc(hidden)]
 pub mod redact;
 mod secret;
 mod text;
@@ -42,12 +42,10 @@ mod users;
 mod watched;
 
 #[cfg(feature = "users")]
-#[doc(hidden)]
 pub use databases::matches_any;
 pub use error::AccessError;
 #[cfg(feature = "jwt")]
 pub use jwt::{JwtAccess, JwtKeys, JwtRejection};
-#[doc(hidden)]
 pub use text::decode_text;
 pub use text::read_text;
 pub use tls::{Acceptor, Connector, Identity, Tls, begins_tls};
@@ -55,7 +53,5 @@ pub use trust::Trust;
 #[cfg(feature = "users")]
 pub use users::{AuthCache, Credentials, Permission, Users, hash_password};
 #[cfg(feature = "users")]
-#[doc(hidden)]
 pub use users::{EditedUser, UserSource};
-#[doc(hidden)]
 pub use watched::Watched;

@@ -40,7 +40,6 @@ pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, AccessError> {
 
 /// Decodes a file without its byte-order mark. The error is the text with its invalid sequences
 /// replaced. Internal to sqlrep.
-#[doc(hidden)]
 pub fn decode_text(bytes: &[u8]) -> Result<String, String> {
     match encoding_rs::UTF_8.decode(bytes) {
         (text, _, false) => Ok(text.into_owned()),

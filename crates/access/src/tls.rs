@@ -180,21 +180,18 @@ impl Acceptor {
     }
 
     /// Returns the time until the certificate expires, unless it is derived from a secret.
-    #[doc(hidden)]
     #[must_use]
     pub fn seconds_until_expiry(&self, now: UnixMillis) -> Option<f64> {
         Some(self.config.get().1.as_ref()?.seconds_left(now))
     }
 
     /// Returns a message if the certificate has expired or is about to.
-    #[doc(hidden)]
     #[must_use]
     pub fn expiry_warning(&self, now: UnixMillis) -> Option<String> {
         self.config.get().1.as_ref()?.warning(now)
     }
 
     /// Returns a message if the files have changed and are invalid.
-    #[doc(hidden)]
     #[must_use]
     pub fn reload_failure(&self) -> Option<String> {
         self.config.failure()
@@ -260,7 +257,6 @@ impl Connector {
     }
 
     /// Creates a connector that trusts the system's certificates and those in `file`.
-    #[doc(hidden)]
     pub fn with_more_roots(file: PathBuf) -> Result<Self, AccessError> {
         let trust = Trust {
             authorities: Some(file),

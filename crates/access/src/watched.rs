@@ -59,7 +59,6 @@ fn read_stamps(files: &[PathBuf]) -> Vec<Stamp> {
     files.iter().map(stamp).collect()
 }
 
-#[doc(hidden)]
 impl<T> Watched<T> {
     pub fn new(
         files: impl IntoIterator<Item = impl AsRef<Path>>,

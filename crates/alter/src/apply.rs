@@ -29,13 +29,11 @@ pub trait Host {
     fn compile<'c>(&mut self, sqlite: &'c Connection, sql: &str) -> Result<Statement<'c>>;
 
     /// Whether indexes are verified before they are rebuilt (see [`Rebuild::check`]).
-    #[doc(hidden)]
     fn verifies_indexes(&self) -> bool {
         false
     }
 
     /// Whether REINDEX may change an index whose expression has another result now.
-    #[doc(hidden)]
     fn repairs_indexes(&self) -> bool {
         true
     }

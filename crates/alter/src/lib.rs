@@ -24,14 +24,14 @@
 //! In statement mode, every node uses this crate while it applies log entries. Changing an error
 //! message or a statement that it runs requires a new version of the execution rules
 //! (`sqlrep_sql::Rules`).
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod apply;
 mod layout;
-#[doc(hidden)]
 pub mod rebuild;
 mod schema;
-#[doc(hidden)]
 pub mod stale;
 mod syntax;
 

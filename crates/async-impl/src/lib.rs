@@ -9,6 +9,8 @@
 //! ```text
 //!   the trait's method ─► `boxed`, with one lifetime ─► the body, as a private `async fn`
 //! ```
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 use proc_macro::TokenStream;
@@ -22,7 +24,6 @@ use syn::{
 
 /// Replaces `#[async_trait]` on an implementation. Neither the implementation nor its async methods
 /// can be generic, and each such method needs a `self`.
-#[doc(hidden)]
 #[proc_macro_attribute]
 pub fn async_impl(arguments: TokenStream, item: TokenStream) -> TokenStream {
     parse_macro_input!(arguments as syn::parse::Nothing);

@@ -144,7 +144,6 @@ impl Compactor {
     }
 
     /// Replaces the schedule and the retention for the jobs that start from now on.
-    #[doc(hidden)]
     pub fn set_levels(&mut self, levels: Levels) {
         self.has_new_levels |= self.levels != levels;
         self.levels = levels;
@@ -221,7 +220,6 @@ impl Compactor {
 
     /// Returns the highest transaction that the latest check listed, or 0 while a check is in
     /// progress.
-    #[doc(hidden)]
     #[must_use]
     pub fn listed_newest(&self) -> Txid {
         self.monitor

@@ -1,4 +1,4 @@
-//! The backup of a cluster's settings and replicated users. This module is internal to sqlrep.
+//! The backup of a cluster's settings and replicated users.
 //!
 //! `DESTINATION/configuration/CLUSTER/` has snapshots of a small SQLite file, whose TXID is a log
 //! index. The newest one counts, so a late upload of a former leader has no effect. Each cluster
@@ -105,7 +105,6 @@ impl Configuration {
 /// The files with the configuration of one cluster.
 pub struct ConfigurationFiles(pub(crate) Arc<dyn Store>);
 
-#[doc(hidden)]
 impl ConfigurationFiles {
     /// Returns `None` if `root` is an application's own store, which holds only one backup.
     #[must_use]

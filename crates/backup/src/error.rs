@@ -32,7 +32,6 @@ pub enum BackupError {
         source: LtxError,
     },
     /// A backup file needs another key than the configured one, or none.
-    #[doc(hidden)]
     #[error("failed to read {file}: {what}")]
     Key {
         /// Name of the file.

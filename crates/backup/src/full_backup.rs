@@ -48,7 +48,6 @@ impl FullBackup {
     }
 
     /// Encrypts the backup with `key`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
         self.destination = self.destination.with_key(key);
@@ -56,7 +55,6 @@ impl FullBackup {
     }
 
     /// Returns a hash of the public key that encrypts the next upload.
-    #[doc(hidden)]
     #[must_use]
     pub fn key_id(&self) -> Option<u64> {
         Some(xxh3_64(
@@ -66,7 +64,6 @@ impl FullBackup {
 
     /// Fails if the existing file was stored with another key, or with a key and now there is none,
     /// or the reverse. An upload would then replace a backup that this process can't have read.
-    #[doc(hidden)]
     pub async fn check_key(&self) -> Result<(), BackupError> {
         if self.size().await?.is_none() {
             return Ok(());
@@ -105,7 +102,6 @@ impl FullBackup {
     /// Like [`put`](Self::put), for a series of files whose prefixes are timestamps. Fails if the
     /// last encrypted file of the series doesn't fit this key setting, so that a node with a wrong
     /// or missing key can't continue the series unnoticed.
-    #[doc(hidden)]
     pub async fn put_with_timestamp(
         &self,
         prefix: &str,
@@ -151,7 +147,6 @@ impl FullBackup {
     }
 
     /// Like [`fetch`](Self::fetch), but creates the file in `directory`.
-    #[doc(hidden)]
     pub async fn fetch_in(&self, directory: &Path) -> Result<NamedTempFile, BackupError> {
         let mut chunks = self.store()?.read_named(&self.name).await?;
         let mut file = crate::create_temp_file(directory, "download").map_err(local(directory))?;
@@ -217,7 +212,6 @@ impl FullBackup {
     }
 
     /// Returns the store of the backup's metadata files, and the prefix of their names.
-    #[doc(hidden)]
     pub fn metadata(&self) -> Result<(Arc<dyn Store>, String), BackupError> {
         Ok((self.destination.open()?, format!(".{}.", self.name)))
     }

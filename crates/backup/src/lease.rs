@@ -52,7 +52,6 @@ impl fmt::Debug for Lease {
 }
 
 /// The contents of the lease file.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRecord {
     owner: String,
@@ -93,7 +92,6 @@ impl LeaseRecord {
 }
 
 /// A writer's access to a lease file, whether or not that writer holds the lease.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct LeaseFile {
     store: Arc<dyn Store>,
@@ -104,7 +102,6 @@ pub struct LeaseFile {
     term: Option<u64>,
 }
 
-#[doc(hidden)]
 impl LeaseFile {
     pub(crate) fn new(store: Arc<dyn Store>, clock: Arc<dyn Clock>, owner: String) -> Self {
         Self {

@@ -19,16 +19,16 @@
 //!
 //! This crate is independent of Raft, nodes and command-line flags. It stores the log position that
 //! a cluster records in its files ([`Stamp`]) on the cluster's behalf.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod blocking;
 mod clock_steps;
 mod compactor;
-#[doc(hidden)]
 pub mod configuration;
 #[cfg(feature = "destinations")]
 mod credentials;
-#[doc(hidden)]
 pub mod databases;
 #[cfg(feature = "destinations")]
 mod destination;
@@ -50,7 +50,6 @@ mod https;
 mod lease;
 mod levels;
 mod log_index;
-#[doc(hidden)]
 pub mod losses;
 mod manifest_schema;
 mod monitor;
@@ -65,9 +64,7 @@ mod redact;
 #[cfg(feature = "destinations")]
 mod remote;
 mod restore;
-#[doc(hidden)]
 pub mod rotation;
-#[doc(hidden)]
 pub mod salvage;
 #[cfg(feature = "destinations")]
 mod secret;
@@ -79,15 +76,12 @@ mod time_search;
 mod verify;
 mod writer;
 
-#[doc(hidden)]
 pub use blocking::limit_blocking_jobs;
 pub use compactor::{Compactor, Job};
 #[cfg(feature = "destinations")]
 pub use destination::{Config, ConfigEntry, Database, DatabaseDirectory, Destination, LogSettings};
-#[doc(hidden)]
 pub use encryption::is_encrypted;
 #[cfg(feature = "destinations")]
-#[doc(hidden)]
 pub use encryption::{BackupKey, decrypt_if_encrypted, generate_age_key};
 pub use error::BackupError;
 pub use follow::{Follower, Pages};
@@ -96,7 +90,6 @@ pub use full_backup::{FullBackup, Marker};
 #[cfg(feature = "destinations")]
 pub use heartbeat::Heartbeat;
 pub use lease::{Lease, LeaseGuard};
-#[doc(hidden)]
 pub use lease::{LeaseFile, LeaseRecord};
 pub use levels::{Levels, compact, expire, is_due};
 pub use log_index::log_index_warning;
@@ -111,17 +104,13 @@ pub use secret::Secret;
 pub use sqlite::{
     ReplicateControl, ReplicateOptions, ReplicateStatus, Tuning, replicate, replicate_with,
 };
-#[doc(hidden)]
 pub use sqlite::{record_empty_restore, record_restore};
 pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
 pub use stamp::{Stamp, newest_stamp, stamp_at};
 pub use store::listing::list_files;
-#[doc(hidden)]
 pub use store::listing::list_uploads;
 pub use store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
-#[doc(hidden)]
 pub use store::{ExistingOnly, create_temp_file, require_directory};
-#[doc(hidden)]
 pub use succession::{Rejection, RestoreFile, RestoreRecord};
 pub use verify::{VerifyError, read_back};
 pub use writer::{PageSource, Writer};

@@ -1,8 +1,7 @@
 //! Records that the newest files of a cluster's backup were lost.
 //!
 //! A cluster's files skip or span transaction numbers, so the next one after such a loss would hide
-//! it, and a restore to a lost point would return an earlier state. This module is internal to
-//! sqlrep.
+//! it, and a restore to a lost point would return an earlier state.
 //!
 //! The note is a JSON array with the first and the last known transaction of each loss, such as
 //! `[23,25]`. It is written before the loss is repaired.

@@ -221,7 +221,6 @@ async fn verify_ends(store: &dyn Store, file: StoredFile) -> Result<(), BackupEr
 
 impl Plan {
     /// Reads the files that aren't in `verified` yet, checks their checksums, and adds them.
-    #[doc(hidden)]
     pub async fn verify_files(
         &self,
         store: &Arc<dyn Store>,

@@ -113,7 +113,6 @@ impl Provenance {
     }
 
     /// Describes a restore of transaction `txid` from this backup.
-    #[doc(hidden)]
     #[must_use]
     pub fn restore_of(&self, txid: Txid) -> RestoreRecord {
         let owner = self.owner.unwrap_or(Owner::Unknown);

@@ -10,14 +10,12 @@ use crate::time_search::files_before;
 
 impl Plan {
     /// Returns whether a backup has no readable file from before `unix_ms`.
-    #[doc(hidden)]
     pub async fn has_nothing_before(store: &dyn Store, unix_ms: i64) -> Result<bool, BackupError> {
         let files = list_files(store).await?;
         Ok(files_before(store, &files, unix_ms).await?.is_empty())
     }
 
     /// Returns the time of the state that this plan restores, in milliseconds since 1970.
-    #[doc(hidden)]
     pub async fn unix_ms(&self, store: &dyn Store) -> Result<i64, BackupError> {
         let last = self.files.last().ok_or_else(|| BackupError::Empty {
             place: store.name(),
@@ -30,7 +28,6 @@ impl Plan {
     /// # Errors
     ///
     /// Fails if a request to the destination fails.
-    #[doc(hidden)]
     pub async fn clock_warning(
         &self,
         store: &dyn Store,

@@ -51,7 +51,6 @@ pub struct Restored {
 
 impl Restored {
     /// Returns a database without pages, which is to be moved to `to`.
-    #[doc(hidden)]
     pub fn empty(to: PathBuf) -> Result<Self, BackupError> {
         let to = link_target(&to)?;
         let file = crate::store::create_temp_file(parent_directory(&to), "empty");
@@ -71,7 +70,6 @@ impl Restored {
     }
 
     /// Opens the temporary file for reading.
-    #[doc(hidden)]
     pub fn open(&self) -> Result<File, BackupError> {
         self.file.reopen().map_err(local(self.path()))
     }
@@ -106,7 +104,6 @@ impl Restored {
 }
 
 /// Returns the file that SQLite would open or create for `path`, which may be a symbolic link.
-#[doc(hidden)]
 pub fn link_target(path: &Path) -> Result<PathBuf, BackupError> {
     let mut target = path.to_owned();
     for _ in 0..=LINKS_MAX {

@@ -1,4 +1,4 @@
-//! Finds out which keys a backup needs. This module is internal to sqlrep.
+//! Finds out which keys a backup needs.
 //!
 //! Nothing records the progress of a rotation. It follows from the headers of the files, so it
 //! survives any crash or failover.

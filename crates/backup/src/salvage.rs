@@ -1,4 +1,4 @@
-//! Restores what is left of an incomplete backup. This module is internal to sqlrep.
+//! Restores what is left of an incomplete backup.
 
 use crate::clock_steps::format_time;
 use crate::error::BackupError;

@@ -54,7 +54,6 @@ pub struct RestoreRecord {
     pub is_fork: bool,
 }
 
-#[doc(hidden)]
 impl RestoreRecord {
     /// Describes a restore that has just finished.
     #[must_use]
@@ -111,7 +110,6 @@ pub struct RestoreFile {
     name: String,
 }
 
-#[doc(hidden)]
 impl RestoreFile {
     /// Refers to the record of `cluster` at a continuous backup.
     #[must_use]

@@ -37,7 +37,6 @@ pub struct VerifyError {
 impl VerifyError {
     /// Returns whether the error indicates damage rather than a transient failure. A wrong key
     /// counts only for the files that are read after the key has fitted the newest one.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self.error {

@@ -66,7 +66,6 @@ impl Writer {
     }
 
     /// Opens a backup whose newest transaction is known to be `last`, without a request.
-    #[doc(hidden)]
     #[must_use]
     pub const fn after(store: Arc<dyn Store>, last: Option<Header>) -> Self {
         Self {
@@ -113,7 +112,6 @@ impl Writer {
     }
 
     /// Returns the backup that this writer appends to.
-    #[doc(hidden)]
     #[must_use]
     pub fn destination(&self) -> &dyn Store {
         &*self.store

@@ -18,6 +18,8 @@
 //! | [`modes`] | both replication modes on the same workloads |
 //!
 //! A missed target is reported in its row and is not an error.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 /// Appends formatted text to a `String`, which cannot fail.
@@ -29,7 +31,6 @@ macro_rules! put {
 
 mod affinity;
 #[cfg(unix)]
-#[doc(hidden)]
 pub mod compare;
 mod cpu;
 pub mod embedded;

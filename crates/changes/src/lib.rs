@@ -6,16 +6,16 @@
 //! ```
 //!
 //! This crate doesn't know how changes are captured or delivered.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod codec;
-#[doc(hidden)]
 pub mod encoded;
 mod error;
 mod event;
 pub mod json;
 mod log;
-#[doc(hidden)]
 pub mod order;
 mod position;
 

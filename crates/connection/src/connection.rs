@@ -56,7 +56,6 @@ pub struct Options {
     pub caller: Caller,
     /// The idempotency key of a write in autocommit mode, unless the request is [`Retryable`].
     /// Every statement needs a new key.
-    #[doc(hidden)]
     pub write_key: Option<sqlrep_core::IdempotencyKey>,
 }
 
@@ -98,7 +97,6 @@ impl Connector {
     }
 
     /// Returns a connector for another database of the same node.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_database(&self, database: Arc<dyn Database>) -> Self {
         Self::new(database, self.admin.clone(), self.limits.clone())
@@ -151,13 +149,11 @@ impl Connection<'_> {
     }
 
     /// Returns the options, which can change between statements.
-    #[doc(hidden)]
     pub const fn options_mut(&mut self) -> &mut Options {
         &mut self.options
     }
 
     /// Returns the newest log index that the connection has written or observed.
-    #[doc(hidden)]
     #[must_use]
     pub fn observed_index(&self) -> Option<LogIndex> {
         self.state.seen.map(|(_, index)| index)
@@ -177,14 +173,12 @@ impl Connection<'_> {
     }
 
     /// Returns whether the open transaction has run a statement that may write.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_have_written(&self) -> bool {
         (self.state.transaction.as_ref()).is_some_and(|open| open.wrote)
     }
 
     /// Returns the number of open savepoints.
-    #[doc(hidden)]
     #[must_use]
     pub fn savepoint_count(&self) -> usize {
         (self.state.transaction.as_ref()).map_or(0, |open| open.savepoints.len())
@@ -214,7 +208,6 @@ impl Connection<'_> {
     }
 
     /// [Resets](Self::reset) the connection, and makes it use another database of the same node.
-    #[doc(hidden)]
     pub async fn switch_to(&mut self, database: Arc<dyn Database>) {
         self.reset().await;
         self.connector = Cow::Owned(self.connector.for_database(database));

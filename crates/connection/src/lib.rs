@@ -26,6 +26,8 @@
 //! 5. A [`State`] may come from the client, so it never grants a permission or causes a panic.
 //!
 //! The crate is independent of wire formats, users and the replication mode.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod atomic_batch;

@@ -32,7 +32,6 @@ pub struct Output {
     /// Execution time.
     pub took: Duration,
     /// The value of [`sqlrep_sql::Rows::text_blobs`].
-    #[doc(hidden)]
     pub text_blobs: Vec<(usize, usize)>,
 }
 

@@ -109,7 +109,6 @@ impl State {
 
     /// Sets whether DROP TABLE keeps the rows that refer to its table, until the client itself
     /// turns foreign keys on.
-    #[doc(hidden)]
     #[must_use]
     pub const fn with_drop_keeps_rows(mut self, keeps: bool) -> Self {
         self.drop_keeps_rows = keeps;

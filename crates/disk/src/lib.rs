@@ -69,10 +69,11 @@
 //! directory to be checked with the regular recovery code without being modified.
 //!
 //! File formats, caching, checksums and retries are left to the callers.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod descriptors;
 mod error;
 mod floor;
@@ -181,13 +182,11 @@ pub trait Disk: Send + Sync {
     fn lock(&self) -> Result<Box<dyn Send + Sync>, DiskError>;
 
     /// Returns the number of bytes in use on the file system, unless the disk is simulated.
-    #[doc(hidden)]
     fn used_bytes(&self) -> Result<Option<u64>, DiskError> {
         Ok(None)
     }
 
     /// Returns how many idle files a cache may keep open, if a simulation lowers that number.
-    #[doc(hidden)]
     fn idle_files_max(&self) -> Option<usize> {
         None
     }
@@ -237,7 +236,6 @@ pub trait File: Send + Sync {
     /// Like [`preallocate`](Self::preallocate), but the file system may only reserve the space,
     /// which still reads as zeros. The first sync of each part is then as slow as for a growing
     /// file.
-    #[doc(hidden)]
     fn reserve(&self, len: u64) -> Result<(), DiskError> {
         self.preallocate(len)
     }
@@ -263,13 +261,11 @@ pub trait File: Send + Sync {
 
     /// Opens the file again, read-only, for another process. Returns `None` if the disk or the
     /// operating system has no such descriptors.
-    #[doc(hidden)]
     fn share(&self) -> Result<Option<SharedFile>, DiskError> {
         Ok(None)
     }
 
     /// Returns whether the file has several names, as after a copy with hard links.
-    #[doc(hidden)]
     fn has_other_links(&self) -> Result<bool, DiskError> {
         Ok(false)
     }
@@ -295,13 +291,11 @@ pub trait File: Send + Sync {
 }
 
 /// A read-only descriptor that is meant for another process.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct SharedFile(pub std::fs::File);
 
 /// Frees the space of a file that is about to be deleted, which would otherwise stay in use for as
 /// long as a process has a [shared](File::share) descriptor. Succeeds if the file doesn't exist.
-#[doc(hidden)]
 pub fn free_space_of(disk: &dyn Disk, path: &str) -> Result<(), DiskError> {
     match disk.open(path, OpenMode::Existing) {
         Ok(file) if file.has_other_links()? => Ok(()),

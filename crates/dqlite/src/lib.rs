@@ -27,6 +27,8 @@
 //!
 //! The protocol has no authentication, so TLS client certificates are the only access control, and
 //! a client reaches every database.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod connection;

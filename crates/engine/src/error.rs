@@ -149,7 +149,6 @@ impl NodeError {
     }
 }
 
-#[doc(hidden)]
 impl From<HostError> for NodeError {
     fn from(error: HostError) -> Self {
         match error {

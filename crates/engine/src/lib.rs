@@ -3,6 +3,8 @@
 //!
 //! The mounts, the backup and the change feed are separate crates that build on this one, and
 //! `sqlrep-node` assembles them. openraft's generic code is compiled here, and nowhere above.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 #![allow(
     missing_docs,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 /// The delays between the attempts of an operation.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     next: Duration,

@@ -4,7 +4,6 @@
 //! [`Executor`](crate::Executor), so that a simulation can reach them with a few.
 
 /// A limit at which a node evicts something or lets work wait.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capacity {
     /// Recently used databases that keep their reader connections.

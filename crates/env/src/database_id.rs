@@ -5,7 +5,6 @@ use std::fmt;
 
 /// Identifies a database for its whole life. The leader chooses it at random, because log indexes
 /// repeat after a restore.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DatabaseId(pub u64);
 

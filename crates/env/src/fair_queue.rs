@@ -21,7 +21,6 @@ impl<J> Lane<J> {
 }
 
 /// The waiting and running jobs of a pool.
-#[doc(hidden)]
 pub struct FairQueue<J> {
     /// The databases that have a waiting or running job. The only one stays when it is idle,
     /// because most nodes have one database.

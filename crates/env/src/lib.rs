@@ -32,6 +32,8 @@
 //! opens the files of its data directory only through `sqlrep-disk`. The exceptions need a real
 //! path: SQLite's checks of a scratch copy or a damaged page, loadable extensions, and the files
 //! with which `sqlrep-server` downloads or takes over initial data.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
 mod actor;
@@ -54,25 +56,18 @@ mod units;
 mod variables;
 
 pub use actor::{Actor, Closed, QueueFull};
-#[doc(hidden)]
 pub use backoff::Backoff;
 pub use budget::{MemoryBudget, Reservation};
-#[doc(hidden)]
 pub use capacity::Capacity;
-#[doc(hidden)]
 pub use database_id::DatabaseId;
-#[doc(hidden)]
 pub use fair_queue::FairQueue;
 pub use inline::InlineExecutor;
 pub use latency::{Latency, LatencyCounts};
-#[doc(hidden)]
 pub use lock::Lock;
 pub use pool::Pool;
-#[doc(hidden)]
 pub use pooled::PooledExecutor;
 pub use real::{OsEntropy, SystemClock, ThreadExecutor};
 pub use retry::Retry;
-#[doc(hidden)]
 pub use shares::{PoolLimit, PoolShare, Shares};
 pub use simulated::{SimulatedClock, SimulatedEntropy, SimulatedExecutor, Timer};
 pub use units::{ParseUnitError, parse_duration, parse_size};
@@ -121,7 +116,6 @@ pub trait Clock: Send + Sync {
     fn wall(&self) -> UnixMillis;
     /// Returns a monotonic time that also advances while the machine is suspended, for leases. A
     /// clock that has none always returns `None`, and tokio's time is used instead.
-    #[doc(hidden)]
     fn continuous(&self) -> Option<Moment> {
         None
     }
@@ -205,12 +199,10 @@ pub trait Executor: Send + Sync {
     /// Starts `worker`. `name` becomes the name of its thread.
     fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> Arc<dyn Wake>;
     /// Returns the value of a limit, which is at least 1. Only a simulation changes it.
-    #[doc(hidden)]
     fn capacity(&self, of: Capacity) -> usize {
         of.standard()
     }
     /// Returns whether `count` is above a limit. A simulation records that it has reached it.
-    #[doc(hidden)]
     fn exceeds(&self, capacity: Capacity, count: usize) -> bool {
         count > self.capacity(capacity)
     }

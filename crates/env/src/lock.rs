@@ -3,7 +3,6 @@
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 /// A mutex for data that no panic can leave inconsistent.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Lock<T>(Mutex<T>);
 

@@ -61,7 +61,6 @@ impl Pool {
     }
 
     /// Like [`start`](Self::start), with a reserve of workers for [`send_for`](Self::send_for).
-    #[doc(hidden)]
     pub fn with_reserve(
         executor: &dyn Executor,
         name: &'static str,
@@ -103,7 +102,6 @@ impl Pool {
     }
 
     /// Like [`send`](Self::send), in a pool that several databases share.
-    #[doc(hidden)]
     pub fn send_for(
         &self,
         database: DatabaseId,

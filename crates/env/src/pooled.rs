@@ -7,7 +7,6 @@ use std::sync::Arc;
 /// Runs workers on a fixed number of another executor's workers, so that an idle worker has no
 /// thread. The workers must not return [`Turn::After`], which an [`Actor`](crate::Actor) never
 /// does.
-#[doc(hidden)]
 pub struct PooledExecutor(Arc<Pool>);
 
 impl PooledExecutor {

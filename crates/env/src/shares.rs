@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The size of a pool without its reserve.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct PoolLimit(pub usize);
 
@@ -36,7 +35,6 @@ impl PoolLimit {
 }
 
 /// What each database holds of a pool. `K` identifies a database.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Shares<K = DatabaseId> {
     limit: PoolLimit,
@@ -50,7 +48,6 @@ struct Held<K> {
 }
 
 /// A part of a pool, which is returned on drop.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct PoolShare<K: Ord = DatabaseId> {
     pool: Arc<Shares<K>>,

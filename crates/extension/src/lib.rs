@@ -29,6 +29,8 @@
 //! A Rust program calls [`register`]. Other programs load or preload the shared library
 //! [`LIBRARY`], which the build script compiles from the same source with `--cfg shared_library`.
 //! SQLite must have version 3.34 or later. All unsafe code is in the module `ffi`.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 
 #![deny(unsafe_code)]
 #![allow(
@@ -45,7 +47,6 @@ mod commit;
 #[cfg(not(shared_library))]
 mod control;
 #[cfg(not(shared_library))]
-#[doc(hidden)]
 #[allow(
     missing_docs,
     clippy::missing_errors_doc,
@@ -93,7 +94,6 @@ pub static LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/library"))
 
 /// Returns the Rust target and the contents of each embedded library, starting with [`LIBRARY`].
 #[cfg(not(shared_library))]
-#[doc(hidden)]
 pub fn libraries() -> Vec<(&'static str, &'static [u8])> {
     static SECOND: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/second-library"));
     let mut all = vec![

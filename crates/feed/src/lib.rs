@@ -13,6 +13,8 @@
 //! 3. A read never passes a log index for which this node has no record. It waits until the events
 //!    have been fetched, or reports a gap once they are known to be gone.
 //! 4. While the feed is off, this module has no threads, timers or files, and sends no requests.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 #![allow(
     missing_docs,

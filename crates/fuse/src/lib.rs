@@ -1,6 +1,5 @@
 //! The file system of `sqlrep mount`, through which a program with its own SQLite uses a cluster.
-//!
-//! This crate is internal to sqlrep, and any release may change its interface. It is empty on
+//! It is empty on
 //! systems other than Linux.
 //!
 //! Each SQLite connection gets a private database file, WAL and WAL index, which together are a
@@ -15,6 +14,8 @@
 //!
 //! SQLite therefore shares no locks within a process, and every transaction reaches the daemon. A
 //! read lock pins a state, and the write of a commit frame returns the cluster's outcome.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
 #![allow(
@@ -27,7 +28,6 @@ mod attributes;
 mod dispatch;
 mod error;
 mod filesystem;
-#[doc(hidden)]
 pub mod helper;
 mod index;
 mod mount;
@@ -45,7 +45,6 @@ mod view;
 mod volume;
 
 pub use {error::MountError, mount::Mount};
-#[doc(hidden)]
 pub use {
     mount::MountOptions,
     place::{has_daemon, link_target, linked_database},

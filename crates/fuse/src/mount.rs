@@ -93,7 +93,6 @@ impl Mount {
     }
 
     /// Like [`start`](Self::start), for several pairs of a marker and a path.
-    #[doc(hidden)]
     pub fn start_all(
         pairs: &[[PathBuf; 2]],
         options: &MountOptions,
@@ -113,7 +112,6 @@ impl Mount {
     }
 
     /// Makes the commits of later connections require this generation of a singleton.
-    #[doc(hidden)]
     pub fn set_generation(&self, generation: u64) {
         *lock(&self.shared.generation) = Some(generation);
     }
@@ -185,7 +183,6 @@ impl Mount {
     }
 
     /// Returns whether an error has made the mount reject all transactions.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_disabled(&self) -> bool {
         self.shared.is_disabled()

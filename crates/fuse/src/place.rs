@@ -39,7 +39,6 @@ fn target_in(home: &Path) -> PathBuf {
 }
 
 /// Returns the target of the link at `path` for a daemon with this local directory.
-#[doc(hidden)]
 #[must_use]
 pub fn link_target(path: &Path, local_directory: &Path) -> PathBuf {
     target_in(&local_directory.join(home_name(path)))
@@ -66,7 +65,6 @@ pub fn linked_database(path: &Path) -> io::Result<Option<String>> {
 }
 
 /// Returns whether a daemon is running for `path`.
-#[doc(hidden)]
 pub fn has_daemon(path: &Path) -> io::Result<bool> {
     let home = match File::open(home_of(path)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),

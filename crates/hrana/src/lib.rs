@@ -16,6 +16,8 @@
 //! 3. Client input never causes a panic, and memory use stays within [`Limits`].
 //!
 //! The crate is independent of sockets, HTTP headers, users and the replication mode.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod atomic_batch;
@@ -111,7 +113,6 @@ impl Hrana {
     }
 
     /// Returns a handler for another database of the same node.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_database(&self, database: Arc<dyn Database>) -> Self {
         Self {

@@ -58,7 +58,6 @@ pub trait Authenticator: Send + Sync {
 
     /// Returns the handler for the database that the first accepted token has selected, unless that
     /// is the default one.
-    #[doc(hidden)]
     fn selected(&self) -> Option<&Hrana> {
         None
     }

@@ -39,6 +39,8 @@
 //!
 //! The crate is independent of the replication mode, and the write queue holds the only request
 //! data that outlives a request. `docs/migrating/rqlite.md` lists the differences from rqlite.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod access;

@@ -144,16 +144,13 @@ pub struct AccessOptions {
     /// doesn't authenticate them. `*` allows all names.
     pub allowed_hosts: Vec<String>,
     /// Whether clients that don't look like a browser may use any host name, as with rqlite.
-    #[doc(hidden)]
     pub checks_only_browsers: bool,
     /// Limits the local users who get more than probes and metrics. Default: `None`.
-    #[doc(hidden)]
     pub owner_check: Option<OwnerCheck>,
     /// Keys that verify libSQL's JSON Web Tokens. With keys, clients must authenticate even if the
     /// server has no users. Default: `None`.
     pub jwt_keys: Option<Arc<JwtKeys>>,
     /// The domain below which a request's host name selects a database. Default: `None`.
-    #[doc(hidden)]
     pub database_domain: Option<String>,
 }
 

@@ -10,6 +10,8 @@
 //! The crate depends on no other sqlrep crate and interacts with a node only through its command
 //! line and HTTP API, so it can also launch the binaries of earlier releases. All calls are
 //! blocking. Async callers should use a blocking thread for the calls that wait.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
 mod command;

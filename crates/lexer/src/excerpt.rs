@@ -10,9 +10,7 @@ const START_BYTES: usize = 1024;
 /// The end is kept because the cause often follows the value, as in `near "…": syntax error`.
 const END_BYTES: usize = 256;
 
-/// Omits the middle of a long message. This function is internal to sqlrep, and is only for text
-/// that is shown and not stored.
-#[doc(hidden)]
+/// Omits the middle of a long message. It is only for text that is shown and not stored.
 #[must_use]
 pub fn shorten_message<'a>(message: impl Into<Cow<'a, str>>) -> Cow<'a, str> {
     let message = message.into();

@@ -12,6 +12,8 @@
 //! In statement mode, every node uses this crate while it applies log entries, including entries
 //! that an earlier release wrote. Changing the result for any input can make replicas diverge, so
 //! such a change requires a new version of the execution rules (`sqlrep_sql::Rules`).
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod excerpt;
@@ -25,5 +27,4 @@ pub use split::{Boundary, StatementSplitter, statements, terminator};
 pub use token::{Tokens, WHITESPACE, quote, tokens, unquote};
 
 /// The directory of this package at build time, for the extension's build script.
-#[doc(hidden)]
 pub const PACKAGE_DIRECTORY: &str = env!("CARGO_MANIFEST_DIR");

@@ -82,7 +82,6 @@ fn quoted_len(text: &str, quote: char) -> usize {
 }
 
 /// Quotes an identifier. This function is internal to sqlrep.
-#[doc(hidden)]
 #[must_use]
 pub fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))

@@ -32,6 +32,8 @@
 //! ```
 //!
 //! Naming and storing the files is left to the caller.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod checksum;
@@ -49,7 +51,6 @@ pub use error::LtxError;
 pub use header::{Header, PageSize, Txid, Wal};
 pub use index::{Frame, IndexTail, page_index, page_of_frame};
 pub use merge::merge;
-#[doc(hidden)]
 pub use merge::merge_with_reserved;
 
 /// Length of a file's header, in bytes.

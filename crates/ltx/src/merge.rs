@@ -40,7 +40,6 @@ pub fn merge<R: Read, W: Write>(files: Vec<Decoder<R>>, to: W) -> Result<(Header
 }
 
 /// Like [`merge`], with these reserved bytes in the new header.
-#[doc(hidden)]
 pub fn merge_with_reserved<R: Read, W: Write>(
     files: Vec<Decoder<R>>,
     reserved: [u8; 20],

@@ -22,6 +22,8 @@
 //!
 //! The mirror must be on a local file system where file writes and memory mappings are coherent, as
 //! on Linux and macOS. This crate does not depend on where the pages come from.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 #[cfg(windows)]

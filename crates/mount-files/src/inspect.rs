@@ -45,7 +45,6 @@ pub(super) fn read_start(path: &Path) -> io::Result<Option<Vec<u8>>> {
 
 impl Mount {
     /// Lets applications with `libsqlrep` open an ordinary database at `path` again.
-    #[doc(hidden)]
     pub fn remove_guard(path: &Path) -> io::Result<()> {
         let guard = Marker::guard_path(path);
         match guard.exists() {
@@ -55,7 +54,6 @@ impl Mount {
     }
 
     /// Returns the database that the marker at `path` names, or `None` if there is no marker.
-    #[doc(hidden)]
     pub fn database_of_marker(path: &Path) -> io::Result<Option<String>> {
         let start = match Marker::guard_path(path).exists() {
             true => read_start(path)?,
@@ -67,7 +65,6 @@ impl Mount {
     }
 
     /// Returns whether `path` stands for a database in a mounted directory.
-    #[doc(hidden)]
     pub fn is_placeholder(path: &Path) -> io::Result<bool> {
         use sqlrep_pages_wire::directory::{MARKER, PLACEHOLDER_PREFIX};
         let matches = |start: Vec<u8>| start.starts_with(PLACEHOLDER_PREFIX.as_bytes());
@@ -75,13 +72,11 @@ impl Mount {
     }
 
     /// Lets a new cluster that loads `file` take the markers of `cluster`, whose data it contains.
-    #[doc(hidden)]
     pub fn record_origin(file: &Path, cluster: u64) {
         sqlrep_user_file::origin::record(file, cluster);
     }
 
     /// Returns whether `path` is a mount to which an application is connected.
-    #[doc(hidden)]
     pub fn is_in_use(path: &Path) -> io::Result<bool> {
         Usage::of(path).is_used()
     }

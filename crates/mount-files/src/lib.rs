@@ -9,6 +9,8 @@
 //!
 //! Invariant: a mount replaces only its own kinds of files, and the marker and the guard stay when
 //! the server stops. An application would otherwise create an empty local database.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 #![allow(
     missing_docs,

@@ -32,16 +32,12 @@ pub struct Mount {
     /// `writer_timeout`, which then limits its idle time. Default: zero, which extends nothing.
     pub working_timeout: Duration,
     /// The name of a named database to mount. Default: `None`, which mounts the default database.
-    #[doc(hidden)]
     pub database: Option<String>,
     /// Whether a SQLite file at `path` becomes that database, unless it has data. Default: false.
-    #[doc(hidden)]
     pub moves_in: bool,
     /// Whether a transaction may begin before the previous commit on this node is durable.
-    #[doc(hidden)]
     pub chains: bool,
     /// The name of the application whose supervisor must report to this mount.
-    #[doc(hidden)]
     pub application: Option<String>,
 }
 
@@ -72,7 +68,6 @@ pub struct MountOptions {
 
 impl Mount {
     /// The `working_timeout` of `sqlrep node` and of the crate `sqlrep`.
-    #[doc(hidden)]
     pub const WORKING_TIMEOUT: Duration = Duration::from_secs(600);
 
     /// Returns a writable mount with the default options.
@@ -95,7 +90,6 @@ impl Mount {
     }
 
     /// Returns a mount in which each file is the named database of the same name.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_directory(directory: &Path) -> Self {
         Self::new(directory.join(directory::MARKER))

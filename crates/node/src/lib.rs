@@ -33,6 +33,8 @@
 //! setting, while the application's own SQLite connections keep the host's time zone.
 //!
 //! This crate does not parse flags, serve HTTP, handle signals or configure logging.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
 pub mod check;
@@ -40,7 +42,6 @@ mod cluster;
 pub mod directory;
 mod extensions;
 mod files;
-#[doc(hidden)]
 pub mod initial_data;
 mod node;
 mod options;

@@ -67,7 +67,6 @@ impl fmt::Debug for Platform {
 }
 
 /// The application's own sockets.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct OwnSockets(pub Arc<dyn Sockets>);
 
@@ -118,14 +117,12 @@ pub struct NodeOptions {
     /// `join` addresses. Defaults to `false`.
     pub rejoin_after_removal: bool,
     /// Whether an empty node without `join` addresses waits until its cluster calls it.
-    #[doc(hidden)]
     pub join_only: bool,
     /// A label for the source of this node's data, which other nodes can read with
     /// [`rendezvous::origin`](crate::rendezvous::origin). It consists of up to 64 ASCII letters and
     /// digits. Defaults to `None`.
     pub origin: Option<String>,
     /// Whether the application is going to load initial data, for which a new cluster then waits.
-    #[doc(hidden)]
     pub has_initial_data: bool,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
     /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys`,
@@ -134,10 +131,8 @@ pub struct NodeOptions {
     pub cluster_settings: BTreeMap<String, String>,
     /// For tests: replaces the cluster's limits for idempotency keys, which can't be as small. It
     /// must be equal on all nodes and at every start.
-    #[doc(hidden)]
     pub key_limits: Option<KeyLimits>,
     /// For tests: the age from which `key_expiry_by_age` may expire a key.
-    #[doc(hidden)]
     pub key_age: Duration,
     /// The heartbeat and election timeouts.
     pub profile: Profile,
@@ -164,7 +159,6 @@ pub struct NodeOptions {
     /// on its own. Defaults to 32 MiB.
     pub queue_bytes_max: usize,
     /// Size in bytes of its unsynced entries above which the leader delays new ones.
-    #[doc(hidden)]
     pub unsynced_bytes_max: usize,
     /// Maximum total size in bytes of this node's in-flight requests to other nodes. The same limit
     /// applies to the incoming requests from each node. A larger request is admitted on its own.
@@ -250,7 +244,6 @@ pub struct NodeOptions {
     /// applications to read. Defaults to `None`.
     pub mirror: Option<PathBuf>,
     /// Like `mirror`, for the databases with these names.
-    #[doc(hidden)]
     pub named_mirrors: Vec<(String, PathBuf)>,
     /// The cluster's continuous backup, which the leader keeps up to date. Defaults to `None`.
     pub backup: Option<ContinuousBackup>,
@@ -263,7 +256,6 @@ pub struct NodeOptions {
     /// A replacement for the host's disk, network and clock. Defaults to `None`.
     pub platform: Option<Platform>,
     /// A replacement for TCP. It is ignored if `surroundings` is set.
-    #[doc(hidden)]
     pub sockets: Option<OwnSockets>,
     /// The host directory in which the `surroundings` disk stores `tmp/scratch-*`. SQLite opens
     /// these files by path, so if `surroundings` is set, this directory is required to load a file
@@ -273,7 +265,6 @@ pub struct NodeOptions {
 
 impl NodeOptions {
     /// Returns the name of each mirror's database, and its path.
-    #[doc(hidden)]
     pub fn mirrors(&self) -> impl Iterator<Item = (&str, &PathBuf)> {
         let default = self.mirror.iter().map(|path| (DEFAULT_DATABASE, path));
         default.chain(
@@ -361,7 +352,6 @@ impl NodeOptions {
     }
 
     /// Returns the Raft port, unless another network replaces TCP.
-    #[doc(hidden)]
     #[must_use]
     pub fn raft_port(&self) -> Option<Port> {
         let is_tcp = self.platform.is_none() && self.sockets.is_none();

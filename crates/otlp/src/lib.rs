@@ -9,6 +9,8 @@
 //! are cumulative totals or current values, so the next export makes up for a lost one.
 //!
 //! The caller supplies the metrics and the configuration.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod collector;

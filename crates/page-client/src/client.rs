@@ -143,7 +143,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Reports the work of the open transaction.
-    #[doc(hidden)]
     pub async fn report(&mut self, work: Work) -> Result<(), ClientError> {
         send(&mut self.stream, &AnyRequest::Work(work)).await?;
         match self.receive().await? {
@@ -153,7 +152,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Requests the hashes of the first block of pages.
-    #[doc(hidden)]
     pub async fn hashes(&mut self, state: State) -> Result<Vec<u64>, ClientError> {
         let request = AnyRequest::Hashes(HashRequest { state, block: 0 });
         send(&mut self.stream, &request).await?;

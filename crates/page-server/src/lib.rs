@@ -46,6 +46,8 @@
 //! 4. No hold outlives its owner, unless the leader is unreachable. The hold's lease then ends it.
 //! 5. A transaction that has had the writer releases a hold only once the leader has queued the
 //!    hold that replaces it, so that no other write comes in between.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 #![allow(
     missing_docs,

@@ -100,7 +100,6 @@ impl PageService {
     }
 
     /// Waits until the service accepts no more connections.
-    #[doc(hidden)]
     pub async fn stopped(&self) {
         if let Some(mut stopping) = self.0.stopping.upgrade().map(|it| it.subscribe()) {
             stopped(&mut stopping).await;
@@ -117,7 +116,6 @@ impl PageService {
 
     /// Like [`serve`](Self::serve), and offers direct reads if `files` is given. The stream must
     /// send each of those files with its next write.
-    #[doc(hidden)]
     pub fn serve_with_files(
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -127,7 +125,6 @@ impl PageService {
     }
 
     /// Returns whether the service's clients can only read.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.0.options.read_only
@@ -135,7 +132,6 @@ impl PageService {
 
     /// Returns a new connection, unless the node needs its file descriptor. The client then
     /// receives the reason, which fits in the socket's empty buffer.
-    #[doc(hidden)]
     #[cfg(unix)]
     pub async fn admit<S>(stream: S) -> Option<S>
     where

@@ -19,7 +19,6 @@ pub struct PageServiceOptions {
     /// later if nothing else has been written. Default: 30 s.
     pub writer_timeout: Duration,
     /// Up to this total time, `writer_timeout` counts from a transaction's last report of work.
-    #[doc(hidden)]
     pub working_timeout: Duration,
     /// Maximum number of open connections. Default: 4096.
     pub connections_max: usize,
@@ -27,16 +26,12 @@ pub struct PageServiceOptions {
     /// begins with a request to the node.
     pub board: Option<Arc<dyn BoardFile>>,
     /// Whether linearizable reads use a read lease.
-    #[doc(hidden)]
     pub leases: bool,
     /// Whether a transaction may begin before the previous commit on this node is durable.
-    #[doc(hidden)]
     pub chains: bool,
     /// The memory that clients map as their shared cache. All sockets of a node must use the same.
-    #[doc(hidden)]
     pub cache: Option<Arc<dyn CacheMemory>>,
     /// The mount's entry in the node's status.
-    #[doc(hidden)]
     pub record: Option<Arc<MountRecord>>,
 }
 

@@ -42,7 +42,6 @@ pub const ID_OFFSET: usize = 8;
 pub const COUNTER_OFFSET: usize = 16;
 
 /// The offset of the counter for linearizable reads.
-#[doc(hidden)]
 pub const LEASED_COUNTER_OFFSET: usize = 24;
 
 /// The number of slots. Further connections work without a slot.

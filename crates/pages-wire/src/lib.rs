@@ -26,30 +26,24 @@
 //! This crate performs no I/O of its own. Blocking code can use [`read_message`]. Asynchronous code
 //! reads [`HEADER_BYTES`] bytes, passes them to [`body_length`], reads the body and calls
 //! [`Message::decode`].
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 
 #![forbid(unsafe_code)]
 
 pub mod board;
-#[doc(hidden)]
 pub mod chain;
 mod codec;
-#[doc(hidden)]
 pub mod directory;
 mod error;
-#[doc(hidden)]
 pub mod exclusive;
-#[doc(hidden)]
 pub mod hashes;
 mod marker;
 mod message;
-#[doc(hidden)]
 pub mod opening;
 mod pages;
-#[doc(hidden)]
 pub mod shared_pages;
-#[doc(hidden)]
 pub mod singleton;
-#[doc(hidden)]
 pub mod work;
 mod xxh3;
 
@@ -63,5 +57,4 @@ pub use message::{
 pub use pages::{IMAGE_BYTES_MAX, Pages, is_page_size, page_digest};
 
 /// The directory of this package at build time, for the extension's build script.
-#[doc(hidden)]
 pub const PACKAGE_DIRECTORY: &str = env!("CARGO_MANIFEST_DIR");

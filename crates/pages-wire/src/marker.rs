@@ -38,7 +38,6 @@ pub struct Marker {
     /// `cluster`: the cluster's ID, or an empty string to accept any cluster.
     pub cluster: String,
     /// `database`: the name of a named database, or an empty string for the default one.
-    #[doc(hidden)]
     pub database: String,
     /// `level`: `linearizable` or `none`.
     pub level: Level,
@@ -82,7 +81,6 @@ impl Marker {
 
     /// Returns the path of the guard file, whose existence means that `path` must be a marker. The
     /// name starts with a dot, so that a pattern for the database's files doesn't match it.
-    #[doc(hidden)]
     #[must_use]
     pub fn guard_path(path: &Path) -> PathBuf {
         let mut name = std::ffi::OsString::from(".");

@@ -15,7 +15,6 @@ pub const CHANGED_PAGES_MAX: usize = 16_384;
 pub const OFFER_TIME: Duration = Duration::from_millis(25);
 
 /// Returns the time limit of a commit of `bytes`, for a client that waits `wait` for a leader.
-#[doc(hidden)]
 #[must_use]
 pub fn commit_time(wait: Duration, bytes: u64) -> Duration {
     wait + Duration::from_secs(bytes >> 20)

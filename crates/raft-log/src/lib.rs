@@ -32,6 +32,8 @@
 //!
 //! Interpreting entries, repairing from peers and deciding what may be purged are left to the
 //! caller.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
 mod allocator;

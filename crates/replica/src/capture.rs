@@ -158,7 +158,6 @@ impl ChangeCapture {
 
     /// Selects the events that later commits have under `rules`. In statement mode, nodes of
     /// different releases capture the same entry, and must agree on its events.
-    #[doc(hidden)]
     pub fn set_rules(&self, rules: sqlrep_sql::Rules) {
         let collector = self.0.lock();
         let mut differ = collector.cache.0.lock();
@@ -177,7 +176,6 @@ impl ChangeCapture {
 
     /// Limits the comparisons of an entry to the memory that a write may use, and their encoded
     /// events to half of it. In statement mode, the limit must come from the entry.
-    #[doc(hidden)]
     pub fn set_memory_limit(&self, bytes_max: Option<u64>) {
         self.0.lock().memory_max = bytes_max.and_then(|bytes| bytes.try_into().ok());
     }

@@ -51,7 +51,6 @@ pub trait ChangeSink: Send + Sync {
 
     /// Like [`append`](Self::append), for an entry of any database. By default, the events of named
     /// databases are dropped.
-    #[doc(hidden)]
     fn append_for(&self, database: DatabaseId, mut changes: EntryChanges) {
         if database != DatabaseId::DEFAULT {
             changes.items.clear();

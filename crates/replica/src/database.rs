@@ -84,7 +84,6 @@ impl DatabaseImage {
     }
 
     /// Returns the chunks that give another database exactly these contents.
-    #[doc(hidden)]
     #[must_use]
     pub fn into_chunks(self) -> DatabaseChunks {
         DatabaseChunks {
@@ -175,7 +174,6 @@ impl DatabaseChunks {
     }
 
     /// Returns the checksum of the database.
-    #[doc(hidden)]
     #[must_use]
     pub fn checksum(&self) -> u64 {
         self.checksum.0
@@ -186,7 +184,6 @@ impl DatabaseChunks {
     /// # Errors
     ///
     /// Fails on an I/O error.
-    #[doc(hidden)]
     pub fn file_up_to(&self, bytes_max: usize) -> Result<Option<Bytes>, ReplicaError> {
         let page_bytes = self.page_size.bytes() as usize;
         if self.pages.0 as usize > bytes_max / page_bytes {

@@ -22,6 +22,8 @@
 //!
 //! This crate does not know which mode produced a version, what a command contains, or which node
 //! is the leader.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod capture;
@@ -65,7 +67,6 @@ pub use database::{DatabaseChunks, DatabaseImage};
 pub use error::ReplicaError;
 pub use execution_context::ContextGenerator;
 pub use inline_write::{InlineWrites, RequestText};
-#[doc(hidden)]
 pub use memory_sink::{MemoryChangeSink, RecordedChanges};
 pub use mode::Mode;
 pub use policy::{CheckpointPolicy, Memory, Pressure};
@@ -74,7 +75,6 @@ pub use readers::{
     QueryJob, ReadDone, ReadOnlyJob, ReadTicket, ReaderOptions, Readers, ReadersFull,
 };
 pub use replica::{Finished, Replica};
-#[doc(hidden)]
 pub use running_batch::RunningBatch;
 pub use seed::request_seed;
 pub use snapshot::{Sink, Source};

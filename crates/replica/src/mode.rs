@@ -87,17 +87,14 @@ pub trait Mode: Send + Sync + 'static {
     }
 
     /// Returns the versions of the commands, if every node executes SQL.
-    #[doc(hidden)]
     fn rules(&self) -> Option<&dyn sqlrep_core::ExecutionRules> {
         None
     }
 
     /// Makes the entry that is finished next, which has no command, an anchor.
-    #[doc(hidden)]
     fn cut(&self) {}
 
     /// Returns the storage of named databases.
-    #[doc(hidden)]
     fn databases(&self) -> Option<&dyn sqlrep_core::Databases<Self>>
     where
         Self: Sized,

@@ -293,7 +293,6 @@ impl Readers {
 
     /// Returns a handle that reads `named` on this pool's workers. Its connections are opened on
     /// demand, and closed with the handle or when others need their memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_named(&self, named: Arc<Replica>, settings: SqlSettings) -> Self {
         Self {

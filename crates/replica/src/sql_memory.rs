@@ -71,7 +71,6 @@ impl SqlMemory {
     }
 
     /// Returns whether the idle writer connections of the named databases exceed their limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_too_many_writers(&self) -> bool {
         self.idle_writers.load(Ordering::Relaxed) > self.idle_bytes_max()

@@ -50,7 +50,6 @@ impl RowDiffer {
 
     /// Sets a second size limit for later results, in which values have no minimum size. It bounds
     /// the memory of a comparison more closely than `bytes_max`. One row may take half of it.
-    #[doc(hidden)]
     pub fn set_memory_limit(&mut self, bytes_max: Option<usize>) {
         self.memory_max = bytes_max;
     }
@@ -91,13 +90,11 @@ impl RowDiffer {
     /// Selects the results of the first release with a change feed, which log entries from before
     /// version 8 of the execution rules must keep. That release sorts all updates by key, and
     /// reports renames without evidence.
-    #[doc(hidden)]
     pub fn set_legacy(&mut self, is_legacy: bool) {
         self.is_legacy = is_legacy;
     }
 
     /// Discards the caches, which a panic may have left inconsistent.
-    #[doc(hidden)]
     pub fn clear_caches(&mut self) {
         (self.parents, self.bookmark) = Default::default();
         (self.catalog, self.layouts, self.indexes) = Default::default();

@@ -43,6 +43,8 @@
 //! ignored. A virtual table has only schema changes, and its shadow tables are ordinary tables,
 //! except that the vectors of a `vec0` table are reported as [partial
 //! blobs](sqlrep_changes::Value::PartialBlob).
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod catalog;

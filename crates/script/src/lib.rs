@@ -18,6 +18,8 @@
 //! Files are UTF-8 unless they have a byte-order mark, and [`Encoding`] converts any others. They
 //! may be compressed with gzip. Every error reports whether the input is at fault, and the line
 //! number if there is one.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod application;
@@ -35,7 +37,6 @@ mod table;
 mod text;
 
 pub use dump::{Dumped, dump};
-#[doc(hidden)]
 pub use dump::{dump_and_warn, dump_warning};
 pub use error::{ENCODING_REMEDY, ScriptError};
 pub use integrity::{Integrity, check_integrity};
@@ -45,7 +46,6 @@ pub use raw::RawText;
 pub use run::{PROGRESS_BYTES, run, run_script};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
 pub use sqlite3::{DEFENSIVE_OFF, clears_missing_sequence};
-#[doc(hidden)]
 pub use sqlrep_alter::rebuild::REJECTION as REBUILD_REJECTION;
 pub use table::{COLUMNS_MAX, ROW_BYTES_MAX, Row, Table, TableOptions};
 pub use text::Encoding;

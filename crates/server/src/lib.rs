@@ -19,6 +19,8 @@
 //!
 //! This crate doesn't parse command lines, install a log subscriber or choose exit codes. To embed
 //! a node that doesn't listen for clients, use `sqlrep-node` directly.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
 mod auto_backup;

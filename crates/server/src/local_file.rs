@@ -75,7 +75,6 @@ impl LocalFile {
     }
 
     /// Returns the content as a stream, which must be read within a tokio runtime.
-    #[doc(hidden)]
     #[must_use]
     pub fn into_stream(self) -> Box<dyn ByteStream> {
         Box::new(FileChunks(Some(self)))

@@ -54,7 +54,6 @@ pub struct ServerOptions {
     /// The `host:port` on which the HTTP API listens. Default: a free port on 127.0.0.1.
     pub http_address: String,
     /// Whether the HTTP API listens at all. Default: true.
-    #[doc(hidden)]
     pub serves_http: bool,
     /// The limits, TLS configuration and users of the HTTP API. Registered protocols get the same
     /// TLS configuration, users and connection limit.
@@ -63,10 +62,8 @@ pub struct ServerOptions {
     /// API that doesn't authenticate them. `*` allows all names.
     pub allowed_hosts: Vec<String>,
     /// Whether clients that don't look like a browser may use any host name, as with rqlite.
-    #[doc(hidden)]
     pub checks_only_browsers: bool,
     /// The domain below which the host name of an HTTP request selects a database.
-    #[doc(hidden)]
     pub database_domain: Option<String>,
     /// The keys that verify the JSON Web Tokens of libSQL's drivers. With keys, the HTTP API
     /// requires authentication even if it has no users. Default: none.
@@ -81,18 +78,14 @@ pub struct ServerOptions {
     pub mounts: Vec<Mount>,
     /// Whether the server reports the ordinary SQLite files next to its mounts. Reading them would
     /// drop the locks of an application in the same process. Default: false.
-    #[doc(hidden)]
     pub reports_unreplicated: bool,
     /// The initial database of a new cluster. Clients are served only after it has been loaded.
     pub seed: Option<Seed>,
     /// The key that decrypts a [`Seed::File`].
-    #[doc(hidden)]
     pub seed_key: Option<BackupKey>,
     /// Whether a [`Seed::Backup`] may lack files.
-    #[doc(hidden)]
     pub restores_incomplete: bool,
     /// Whether the settings and users of a [`Seed::Backup`] are ignored.
-    #[doc(hidden)]
     pub restores_data_only: bool,
     /// Scheduled uploads of the whole database, which the leader performs.
     pub auto_backup: Option<AutoBackup>,
@@ -113,10 +106,8 @@ pub struct ServerOptions {
     /// life of the process. Default: false.
     pub stop_on_signal: bool,
     /// The socket on which systemd expects to learn that the server has started.
-    #[doc(hidden)]
     pub notify_socket: Option<std::ffi::OsString>,
     /// Ends a start that still waits for other nodes or for the seed, once its sender is dropped.
-    #[doc(hidden)]
     pub cancels_start: Option<watch::Receiver<()>>,
     pub(crate) memory: Option<MemoryLimit>,
     pub(crate) protocols: Vec<Registration>,

@@ -94,7 +94,6 @@ impl Server {
     }
 
     /// Returns, for each mount, the reason why it doesn't serve applications.
-    #[doc(hidden)]
     #[must_use]
     pub fn mount_obstacles(&self) -> &[watch::Receiver<Option<String>>] {
         &self.mount_obstacles

@@ -248,19 +248,16 @@ pub trait Admin: Send + Sync {
     }
 
     /// Returns the view of the cluster's statements and problems, if this implementation has one.
-    #[doc(hidden)]
     fn monitor(&self) -> Option<&dyn crate::monitor::Monitor> {
         None
     }
 
     /// Returns the replicated users, if this implementation has them.
-    #[doc(hidden)]
     fn users(&self) -> Option<Arc<dyn crate::users::UserStore>> {
         None
     }
 
     /// Returns the named databases of the cluster, or `None` if this implementation has none.
-    #[doc(hidden)]
     fn catalog(&self) -> Option<&dyn crate::catalog::Catalog> {
         None
     }
@@ -437,7 +434,6 @@ pub trait Admin: Send + Sync {
     }
 
     /// Replaces the database with an earlier state from the continuous backup.
-    #[doc(hidden)]
     async fn rewind(&self, options: crate::RewindOptions) -> Result<crate::Rewound, FileError> {
         let _ = options;
         Err(FileError::Input(NO_BACKUP.to_owned()))

@@ -1,6 +1,4 @@
 //! The named databases of a cluster, which are selected by name.
-//!
-//! This module is internal to sqlrep.
 
 mod handle;
 

@@ -125,7 +125,6 @@ pub trait ChangeFeed: Send + Sync {
     ) -> Result<ChangeBatch, FeedError>;
 
     /// Like [`read`](Self::read), but doesn't decode the events, and leaves large ones on the disk.
-    #[doc(hidden)]
     async fn read_encoded(
         &self,
         after: Cursor,

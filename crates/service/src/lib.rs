@@ -14,34 +14,29 @@
 //!
 //! The crate also provides [`Listener`], the TCP accept loop that the protocols share, and a mock
 //! of the traits behind the `mock` feature.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
 mod admin;
 mod backup;
-#[doc(hidden)]
 pub mod catalog;
 mod changes;
 mod database;
 mod extensions;
 mod files;
-#[doc(hidden)]
 pub mod gate;
 mod listener;
-#[doc(hidden)]
 pub mod logging;
-#[doc(hidden)]
 pub mod messages;
 mod metrics;
 #[cfg(feature = "mock")]
 pub mod mock;
-#[doc(hidden)]
 pub mod monitor;
-#[doc(hidden)]
 pub mod release;
 mod rewind;
 mod session;
 mod tasks;
-#[doc(hidden)]
 pub mod users;
 mod writer;
 
@@ -56,7 +51,6 @@ pub use extensions::{ExtensionFile, ExtensionStatus};
 pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};
 pub use metrics::{METRICS, Metric, MetricValue, metric_help};
-#[doc(hidden)]
 pub use rewind::{RewindOptions, RewindTarget, Rewound};
 pub use session::{
     CALLS_BYTES_MAX, CallNumber, CommitKind, CommitName, CommitOptions, Committed, End,

@@ -46,7 +46,6 @@ pub struct ConnectionDefaults {
     pub foreign_keys: bool,
     /// Whether DROP TABLE on a Hrana connection runs without foreign key enforcement, unless its
     /// client has turned foreign keys on.
-    #[doc(hidden)]
     pub drop_keeps_rows: bool,
 }
 

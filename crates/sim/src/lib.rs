@@ -64,6 +64,8 @@
 //!
 //! The simulation does not cover thread interleavings. The multi-process tests in `tests/` run real
 //! threads.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod applied;

@@ -63,7 +63,6 @@ pub struct ParamList {
 }
 
 /// Lists positional parameters of any types: `params![7, "Ann"]`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! params {
     ($($value:expr),* $(,)?) => {
@@ -72,7 +71,6 @@ macro_rules! params {
 }
 
 /// Lists named parameters, with their prefixes: `named_params! { ":id": 7, ":name": "Ann" }`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! named_params {
     ($($name:literal: $value:expr),* $(,)?) => {
@@ -96,13 +94,11 @@ pub fn bind(sql: &str, params: impl Params) -> Result<Statement, BindError> {
 }
 
 impl ParamList {
-    #[doc(hidden)]
     pub fn __positional(mut self, value: &impl ToSql) -> Self {
         self.values.push(convert(value));
         self
     }
 
-    #[doc(hidden)]
     pub fn __named(mut self, name: &str, value: &impl ToSql) -> Self {
         self.names.push(name.to_owned());
         self.__positional(value)

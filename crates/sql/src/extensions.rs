@@ -116,7 +116,6 @@ pub(crate) fn write_in_query_error() -> Halt {
 impl Reply {
     /// Whether a query failed because a function tried to write. The query had no effect on the
     /// database, and can be sent again as a write.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_writer(&self) -> bool {
         self.outcomes.iter().any(|outcome| {

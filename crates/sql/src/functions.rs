@@ -70,7 +70,6 @@ impl Functions {
 
     /// Like [`add`](Self::add), but passes the arguments as SQLite has them, including TEXT that
     /// isn't valid UTF-8.
-    #[doc(hidden)]
     pub fn add_borrowing(
         &mut self,
         name: impl Into<String>,

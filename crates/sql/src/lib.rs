@@ -41,9 +41,10 @@
 //!
 //! Each request runs with its own current time and random seed ([`ExecutionContext`]), and its
 //! change counters start at zero or at the values that it carries ([`Request::with_counters`]).
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod binding;
 mod budget;
 mod built_ins;

@@ -162,7 +162,6 @@ impl Reader {
 
     /// Returns false if an extension has changed the connection, so that it must not serve another
     /// client.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_reusable(&self) -> bool {
         let extensions = self.extensions.as_ref();
@@ -170,7 +169,6 @@ impl Reader {
     }
 
     /// Returns the memory that SQLite keeps for this connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.connection.meter().held().try_into().unwrap_or(0)

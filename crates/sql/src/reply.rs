@@ -81,7 +81,6 @@ impl Reply {
     }
 
     /// Returns the reply to a request that was canceled, and had no effect.
-    #[doc(hidden)]
     #[must_use]
     pub fn interrupted() -> Self {
         let error = SqlError {
@@ -94,7 +93,6 @@ impl Reply {
     }
 
     /// Whether a statement of the request was canceled.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
         self.outcomes.iter().any(|outcome| {

@@ -272,7 +272,6 @@ impl Installer {
     /// # Errors
     ///
     /// Fails for the same reasons as [`complete`](Self::complete).
-    #[doc(hidden)]
     pub fn add_tenant(&mut self, mut tenant: Self) -> Result<(), StoreError> {
         tenant.write_files()?;
         tenant.complete = true;

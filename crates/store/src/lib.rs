@@ -37,6 +37,8 @@
 //! `checkpoint` module describes each step.
 //!
 //! The store doesn't interpret SQLite's file format, manage the log or decide when to checkpoint.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
 
 mod background_sync;
@@ -78,5 +80,4 @@ pub use pin_registry::PinKind;
 pub use scratch::ScratchFile;
 pub use store::{Change, CheckpointBacklog, Delta, Finish, Options, Stats, Store};
 pub use table::{EncodeTable, Table, TableChunks};
-#[doc(hidden)]
 pub use tenants::{TenantLimits, TenantObserver, TenantPins, TenantState};

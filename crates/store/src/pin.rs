@@ -89,7 +89,6 @@ impl Pin {
 
     /// Returns the hashes of at most `count_max` pages from `first` on, as far as they are within
     /// the pinned size. The value for the lock page is meaningless.
-    #[doc(hidden)]
     pub fn hashes(&self, first: PageNumber, count_max: usize) -> Result<Vec<u64>, StoreError> {
         let count = count_max.min((self.end.pages.0 as usize).saturating_sub(first.index()));
         let hashes = self.generation.known_hashes(first, count, self.end.version);
@@ -102,7 +101,6 @@ impl Pin {
 
     /// Opens the base file read-only, if another process can use it. Any of its pages may belong to
     /// another state, so the reader must compare each with its [hash](Self::hashes).
-    #[doc(hidden)]
     pub fn share_base(&self) -> Result<Option<sqlrep_disk::SharedFile>, StoreError> {
         Ok(self.generation.base.share()?)
     }

@@ -84,7 +84,6 @@ impl Table {
     }
 
     /// Appends a part that rarely changes, and that [`encoder`](Self::encoder) omits.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_tail(self, tail: Option<&EncodeTable>) -> Self {
         Self {
@@ -94,7 +93,6 @@ impl Table {
     }
 
     /// See [`with_tail`](Self::with_tail).
-    #[doc(hidden)]
     #[must_use]
     pub fn tail(&self) -> Option<&EncodeTable> {
         self.tail.as_ref()

@@ -22,6 +22,8 @@
 //! 5. While the chain is known to be broken, no log entry is reported as backed up.
 //!
 //! All backup work runs on a dedicated thread.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 #![allow(
     missing_docs,

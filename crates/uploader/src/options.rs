@@ -21,7 +21,6 @@ pub struct ContinuousBackup {
 impl ContinuousBackup {
     /// Returns a backup to `store` with the default schedule, whose interval matches Litestream's
     /// `sync-interval`.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(store: Arc<dyn sqlrep_backup::Store>) -> Self {
         Self {

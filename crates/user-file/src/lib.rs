@@ -1,6 +1,5 @@
 //! The ordinary SQLite files of applications, which a move, an import or a load takes over.
 //!
-//! This crate is internal to sqlrep, and any release may change its interface.
 //!
 //! A file alone may lack committed transactions, or contain part of an unfinished one. A move
 //! [`lock`]s the file and completes it in place. An import or a load must leave it unchanged, and
@@ -8,8 +7,9 @@
 //!
 //! Closing any descriptor of a file drops the process's SQLite locks on it. Don't pass a path
 //! that this process has locked.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
-#![doc(hidden)]
 #![allow(
     clippy::missing_errors_doc,
     clippy::must_use_candidate,

@@ -439,13 +439,11 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if SQLite is out of memory.
-    #[doc(hidden)]
     pub fn count_nested_writes(&self) -> rusqlite::Result<()> {
         nested_writes::install(&self.sqlite, &self.nested_writes)
     }
 
     /// Returns a number that grows whenever a write statement starts within another statement.
-    #[doc(hidden)]
     #[must_use]
     pub fn nested_writes(&self) -> u64 {
         self.nested_writes.load(Ordering::Relaxed)

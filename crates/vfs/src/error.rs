@@ -88,7 +88,6 @@ pub enum Rejection {
     StoreFailed,
     /// The transaction would grow the database beyond its size limit. SQLite reports
     /// `SQLITE_FULL`.
-    #[doc(hidden)]
     DatabaseFull {
         /// The limit in bytes.
         bytes_max: u64,

@@ -50,7 +50,6 @@ static FLUSH: OnceLock<fn()> = OnceLock::new();
 
 /// Makes the handlers of [`log_fatal_signals`] call `flush` first, so that their line follows the
 /// program's buffered lines. `flush` must neither lock nor allocate. Only the first call counts.
-#[doc(hidden)]
 pub fn flush_before_fatal_signal(flush: fn()) {
     FLUSH.get_or_init(|| flush);
 }

@@ -24,7 +24,6 @@ unsafe extern "C" {
 /// # Errors
 ///
 /// Fails if jemalloc rejects a setting.
-#[doc(hidden)]
 #[inline]
 pub fn release_freed_pages(time: Duration) -> io::Result<()> {
     let check = |code| match code {

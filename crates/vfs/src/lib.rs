@@ -77,6 +77,8 @@
 //!
 //! This crate does not decide which SQL is allowed, is independent of Raft, and never waits for a
 //! lock held by another connection.
+//!
+//! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 
 #[cfg(windows)]
 compile_error!("sqlrep needs Unix sockets and file descriptors; on Windows, build it in WSL 2");
@@ -137,17 +139,13 @@ pub use connection::{Connection, Kind};
 pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};
 pub use error::{Rejection, VfsError};
-#[doc(hidden)]
 pub use fatal::flush_before_fatal_signal;
 pub use fatal::{FatalLogFormat, log_fatal_signals};
-#[doc(hidden)]
 pub use file_lease::{has_known_writer, has_writer};
 #[cfg(target_os = "linux")]
-#[doc(hidden)]
 pub use jemalloc::release_freed_pages;
 pub use loadable::Library;
 pub use local_time::{LocalTime, LocalTimeScope};
-#[doc(hidden)]
 pub use locale::allow_seeding_sqlite;
 pub use math::add_math_functions;
 pub use memory_pool::MemoryPool;

@@ -35,7 +35,6 @@ const UNSEEDED: c_int = 0;
 /// Lets replicated connections seed SQLite's generator. Only a program that has no other use for
 /// that generator may call this, because `random()` and `randomblob()` become predictable on its
 /// ordinary connections.
-#[doc(hidden)]
 pub fn allow_seeding_sqlite() {
     MAY_SEED.store(true, Ordering::Relaxed);
 }

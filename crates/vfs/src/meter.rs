@@ -209,7 +209,6 @@ impl Meter {
     }
 
     /// Returns the bytes that were allocated and not freed.
-    #[doc(hidden)]
     pub fn held(&self) -> i64 {
         self.held.load(Relaxed)
     }

@@ -12,6 +12,8 @@
 //!    a gap that covers it. The next leader can therefore repeat events, but can't skip any.
 //! 3. The credentials in the endpoint's URL appear in no log line, error or status, and are sent
 //!    only to the endpoint's origin.
+//!
+//! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
 mod body;

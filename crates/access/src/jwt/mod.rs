@@ -124,7 +124,6 @@ impl JwtKeys {
     }
 
     /// Returns a message if the file has changed and is invalid.
-    #[doc(hidden)]
     #[must_use]
     pub fn reload_failure(&self) -> Option<String> {
         self.keys.failure()
@@ -147,7 +146,6 @@ impl JwtKeys {
     }
 
     /// Like [`verify`](Self::verify), for any database.
-    #[doc(hidden)]
     pub fn verify_in(&self, token: &str, database: &str) -> Result<JwtAccess, JwtRejection> {
         self.keys
             .get()

@@ -40,7 +40,6 @@ impl AuthCache {
     }
 
     /// Like [`allows`](Self::allows), for any database.
-    #[doc(hidden)]
     pub async fn allows_in(
         &self,
         users: &Users,
@@ -60,14 +59,12 @@ impl AuthCache {
     }
 
     /// Like [`allows_changes`](Self::allows_changes), for any database.
-    #[doc(hidden)]
     pub async fn allows_changes_in(&self, users: &Users, header: &[u8], database: &str) -> bool {
         self.check(users, header, Needs::Added(CHANGES), Some(database))
             .await
     }
 
     /// Like [`allows_changes`](Self::allows_changes), for the permission `activity`.
-    #[doc(hidden)]
     pub async fn allows_activity(&self, users: &Users, header: &[u8]) -> bool {
         self.check(users, header, Needs::Added(ACTIVITY), None)
             .await

@@ -104,7 +104,6 @@ impl Credentials {
     }
 
     /// Returns the user name.
-    #[doc(hidden)]
     #[must_use]
     pub fn user(&self) -> &str {
         &self.user
@@ -152,7 +151,6 @@ impl Users {
     }
 
     /// Returns whether `text` is a valid users file. Internal to sqlrep.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_valid_file(text: &str) -> bool {
         UserTable::parse(text).is_ok()
@@ -186,7 +184,6 @@ impl Users {
     }
 
     /// Like [`prove`](Self::prove), but doesn't wait for a check of the file that is due.
-    #[doc(hidden)]
     #[must_use]
     pub fn prove_without_waiting(&self, audience: &[u8]) -> Vec<u8> {
         let proof = hmac::sign(&self.table.latest().key, audience);
@@ -194,7 +191,6 @@ impl Users {
     }
 
     /// Like [`verify`](Self::verify), but doesn't wait for a check of the file that is due.
-    #[doc(hidden)]
     #[must_use]
     pub fn verify_without_waiting(&self, audience: &[u8], proof: &[u8]) -> bool {
         hmac::verify(&self.table.latest().key, audience, proof).is_ok()
@@ -247,7 +243,6 @@ impl Users {
     }
 
     /// Returns whether every client has all of `needs`, so that no password is verified for them.
-    #[doc(hidden)]
     #[must_use]
     pub fn allows_anyone(&self, needs: &[Permission], database: &str) -> bool {
         let table = self.table.get();
@@ -258,7 +253,6 @@ impl Users {
 
     /// Returns the database of a client that selects none, if its user has one. The password
     /// isn't verified, because selecting a database grants nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn database_of(&self, credentials: impl FnOnce() -> Option<Credentials>) -> Option<String> {
         let may_have_one = self.table.get().has_own_databases || self.replicated_digest() != 0;
@@ -270,7 +264,6 @@ impl Users {
 
     /// Returns a test for the names of the databases that the client may manage, or `None` if the
     /// client lacks the permission `manage-databases`.
-    #[doc(hidden)]
     pub async fn manageable(
         &self,
         credentials: Option<&Credentials>,
@@ -293,7 +286,6 @@ impl Users {
 
     /// Returns a test for the names of the databases that the client may use or manage, or
     /// `None` if its password is wrong.
-    #[doc(hidden)]
     pub async fn visible(
         &self,
         credentials: Option<&Credentials>,
@@ -311,7 +303,6 @@ impl Users {
     }
 
     /// Returns a message if the file has changed and is invalid.
-    #[doc(hidden)]
     #[must_use]
     pub fn reload_failure(&self) -> Option<String> {
         self.table.failure()
@@ -351,7 +342,6 @@ impl Users {
     }
 
     /// Like [`allowed`](Self::allowed), for any database.
-    #[doc(hidden)]
     pub async fn allowed_in(
         &self,
         credentials: Option<&Credentials>,

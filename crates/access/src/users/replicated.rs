@@ -33,7 +33,6 @@ fn invalid(error: serde_json::Error) -> String {
     format!("invalid user: {}", describe(&error))
 }
 
-#[doc(hidden)]
 impl Users {
     /// Returns these users together with those of `source`.
     #[must_use]

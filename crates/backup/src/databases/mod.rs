@@ -1,4 +1,4 @@
-//! The backups of a cluster's named databases. This module is internal to sqlrep.
+//! The backups of a cluster's named databases.
 //!
 //! ```text
 //!   DESTINATION/              the default database, the lease and the owner

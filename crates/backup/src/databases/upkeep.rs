@@ -51,7 +51,6 @@ pub struct Upkeep {
 
 impl Levels {
     /// Returns the time of the first visit after an upload at `now_ms`.
-    #[doc(hidden)]
     #[must_use]
     pub fn next_visit_ms(&self, now_ms: i64) -> i64 {
         let first = self.merge.first().copied().unwrap_or(self.snapshot);

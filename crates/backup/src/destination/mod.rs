@@ -125,7 +125,6 @@ impl Destination {
     }
 
     /// Encrypts the backup with `key`, unless the destination has a key already.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
         self.key = self.key.or_else(|| key.cloned());

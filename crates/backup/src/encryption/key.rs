@@ -147,7 +147,6 @@ fn load(path: &Path, choice: &Lock<Choice>) -> Result<Arc<Keys>, AccessError> {
     Ok(keys)
 }
 
-#[doc(hidden)]
 impl BackupKey {
     /// Like [`read`](Self::read), but follows the valid changes of the file.
     pub fn watch(path: &Path) -> Result<Self, BackupError> {

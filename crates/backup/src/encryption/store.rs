@@ -25,7 +25,6 @@ struct EncryptedStore {
     sizes: Lock<BTreeMap<FileId, u64>>,
 }
 
-#[doc(hidden)]
 impl BackupKey {
     /// Returns a store that keeps its files in `inner`, encrypted with this key.
     #[must_use]

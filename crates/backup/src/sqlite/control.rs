@@ -19,7 +19,6 @@ pub struct ReplicateControl {
     /// database, or a lease that another writer holds. Set this if nothing restarts the caller.
     pub keep_trying: bool,
     /// The owners whose backup may be replaced, as a rejection names them.
-    #[doc(hidden)]
     pub takeover: Vec<Owner>,
     /// Limits and intervals.
     pub tuning: Tuning,

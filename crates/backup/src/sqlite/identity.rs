@@ -23,7 +23,6 @@ const WRITER_SUFFIX: &str = "-writer";
 const RESTORE_SUFFIX: &str = "-restored";
 
 /// Records the origin of a restored database, before it is moved to `to`. This call blocks.
-#[doc(hidden)]
 pub fn record_restore(restored: &Restored, to: &Path) -> Result<(), BackupError> {
     let checksum = checksum(restored.path()).map_err(local(to))?;
     let record = RestoreRecord::new(state(restored.txid, restored.unix_ms), checksum);
@@ -32,7 +31,6 @@ pub fn record_restore(restored: &Restored, to: &Path) -> Result<(), BackupError>
 
 /// Records that there was no backup to restore to `database`. Any backup that another writer
 /// stores later is then recognized as foreign.
-#[doc(hidden)]
 pub fn record_empty_restore(database: &Path, env: &Env) -> Result<(), BackupError> {
     match read_writer(database)? {
         Some(_) => Ok(()),

@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Fails if the directory of `store` doesn't exist. A retry is safe.
-#[doc(hidden)]
 pub async fn require_directory(store: &dyn Store) -> Result<(), BackupError> {
     match store.has_directory().await? {
         true => Ok(()),
@@ -22,7 +21,6 @@ pub async fn require_directory(store: &dyn Store) -> Result<(), BackupError> {
 }
 
 /// A store that fails instead of creating the directory of its destination.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ExistingOnly {
     inner: Arc<dyn Store>,

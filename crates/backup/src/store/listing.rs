@@ -20,7 +20,6 @@ pub async fn list_files(store: &dyn Store) -> Result<Vec<StoredFile>, BackupErro
 }
 
 /// Lists level 0 and the snapshots. Every new transaction appears in one of them.
-#[doc(hidden)]
 pub async fn list_uploads(store: &dyn Store) -> Result<Vec<StoredFile>, BackupError> {
     let lists = tokio::try_join!(store.list(Level::CHANGES), store.list(Level::SNAPSHOTS))?;
     Ok([lists.0, lists.1].concat())

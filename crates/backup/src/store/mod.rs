@@ -122,7 +122,6 @@ pub trait Store: fmt::Debug + Send + Sync {
 
     /// Returns false if this kind of store has directories, and its own is missing. A wrapper must
     /// forward this method.
-    #[doc(hidden)]
     async fn has_directory(&self) -> Result<bool, BackupError> {
         Ok(true)
     }
@@ -130,21 +129,18 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Removes the directories of a backup whose files have been deleted, if this kind of store has
     /// any. A directory with other files stays. A concurrent upload creates its directory again. A
     /// wrapper must forward this method.
-    #[doc(hidden)]
     async fn remove_directories(&self) -> Result<(), BackupError> {
         Ok(())
     }
 
     /// Returns the store at a relative `path` of this destination, without sending a request, or
     /// `None` if this kind of store holds only one backup. A wrapper must forward this method.
-    #[doc(hidden)]
     fn below(&self, _path: &str) -> Option<Arc<dyn Store>> {
         None
     }
 
     /// Lists the files of all levels, in the order of their IDs. Returns `None` if that is no
     /// cheaper than listing each level. A wrapper must forward this method.
-    #[doc(hidden)]
     async fn list_all(&self) -> Result<Option<Vec<StoredFile>>, BackupError> {
         Ok(None)
     }
@@ -152,19 +148,16 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Lists the files of all backups directly below `path`, by the names of their directories.
     /// A file may be omitted if another has all its transactions. Returns `None` if that is no
     /// cheaper than listing each. A wrapper must forward this method.
-    #[doc(hidden)]
     async fn list_below(&self, _path: &str) -> Result<Option<Listings>, BackupError> {
         Ok(None)
     }
 
     /// Returns the keys of this store, if it is encrypted.
-    #[doc(hidden)]
     fn keyring(&self) -> Option<&dyn Keyring> {
         None
     }
 
     /// Returns whether the last byte of a listed file can be read, without a listing.
-    #[doc(hidden)]
     async fn has_last_byte(&self, file: StoredFile) -> bool {
         let last = file.bytes.saturating_sub(1);
         let read = self.read(file.id, last..last + 1).await;
@@ -173,7 +166,6 @@ pub trait Store: fmt::Debug + Send + Sync {
 
     /// Returns the number of bytes that [`read`](Self::read) yields for a listed file. An encrypted
     /// file has fewer than its listed size.
-    #[doc(hidden)]
     async fn content_bytes(&self, file: StoredFile) -> Result<u64, BackupError> {
         Ok(file.bytes)
     }

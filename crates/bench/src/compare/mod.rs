@@ -1,5 +1,4 @@
 //! `sqlrep bench compare`: finds the better mode for built-in workloads or for the user's scripts.
-//! This module is internal to sqlrep.
 //!
 //! Two clusters, the *sides*, take turns with the same requests. Unlike [`modes`](crate::modes),
 //! this benchmark spends no time on baselines, because a verdict needs only ratios within a round.

@@ -13,7 +13,6 @@ mod machines;
 mod node;
 mod readers;
 
-#[doc(hidden)]
 pub use databases::databases;
 
 use crate::{BenchError, Report};

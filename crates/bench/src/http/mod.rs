@@ -44,9 +44,7 @@ mod secured;
 mod sustained;
 mod writes;
 
-#[doc(hidden)]
 pub use neighbors::neighbors;
-#[doc(hidden)]
 pub use sustained::sustained;
 
 pub use changes::changes;

@@ -46,7 +46,6 @@ impl ChangeLog {
     }
 
     /// Like [`fill`](Self::fill), with the ID of each entry's database.
-    #[doc(hidden)]
     pub fn fill_for(
         &self,
         after: u64,

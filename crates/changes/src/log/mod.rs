@@ -174,7 +174,6 @@ impl ChangeLog {
 
     /// Like [`append`](Self::append), for the database with this ID. Only the encoded reads return
     /// the entries of databases other than 0.
-    #[doc(hidden)]
     pub fn append_for(&self, database: u64, previous: u64, changes: &EntryChanges) {
         let (index, frame) = (changes.index, Frame::of(database, changes));
         let mut state = self.state.lock();

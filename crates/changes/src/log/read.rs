@@ -82,7 +82,6 @@ impl ChangeLog {
     }
 
     /// Like [`read`](Self::read), but leaves large entries on the disk.
-    #[doc(hidden)]
     pub fn read_encoded(&self, after: u64, bytes_max: usize) -> Result<EncodedRead, ChangesError> {
         let mut batch = Batch::new(after, bytes_max);
         while batch.bytes_left > 0 {
@@ -114,7 +113,6 @@ impl ChangeLog {
     }
 
     /// Like [`read_encoded`](Self::read_encoded), but returns `None` instead of accessing the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_encoded_buffered(&self, after: u64, bytes_max: usize) -> Option<EncodedRead> {
         let mut batch = Batch::new(after, bytes_max);

@@ -8,7 +8,6 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// The name of the cluster setting for the retention of the continuous backup.
-#[doc(hidden)]
 pub const BACKUP_RETENTION: &str = "backup_retention";
 
 /// How far back the continuous backup can be restored, in milliseconds. Zero keeps everything, and

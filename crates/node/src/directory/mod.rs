@@ -24,7 +24,6 @@ pub fn has_cluster(directory: &Path) -> Result<bool, NodeError> {
 }
 
 /// Returns whether a node has been started in `directory`.
-#[doc(hidden)]
 #[must_use]
 pub fn is_used(directory: &Path) -> bool {
     directory.join("identity").exists()

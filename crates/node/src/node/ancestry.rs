@@ -7,7 +7,6 @@ use futures_util::FutureExt;
 use sqlrep_core::ClusterId;
 
 /// A cluster and the origin of its database. It serves the server's mounts.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ancestry {

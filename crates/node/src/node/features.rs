@@ -29,20 +29,17 @@ impl Node {
     /// # Errors
     ///
     /// Returns [`NodeError::Rejected`] in statement mode.
-    #[doc(hidden)]
     pub fn named_mounts(&self) -> Result<NamedMounts, NodeError> {
         NamedMounts::new(&self.service, self.pages_stop.downgrade())
     }
 
     /// Returns the databases of the cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn catalog(&self) -> &dyn sqlrep_service::catalog::Catalog {
         &*self.service
     }
 
     /// Returns a handle to the cluster's initial data.
-    #[doc(hidden)]
     #[must_use]
     pub fn initial_data(&self) -> InitialData {
         let database = &self.service.database;

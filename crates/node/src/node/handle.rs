@@ -189,7 +189,6 @@ impl Node {
     }
 
     /// Returns the alarm with which a long-lived task of a server can fail this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn panic_alarm(&self) -> &sqlrep_core::PanicAlarm {
         self.service.peers.member.panic_alarm()

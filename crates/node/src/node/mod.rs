@@ -26,5 +26,4 @@ mod stop;
 
 pub use ancestry::Ancestry;
 pub use handle::Node;
-#[doc(hidden)]
 pub use named_mount::{MountedDatabase, NamedMounts};

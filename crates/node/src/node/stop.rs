@@ -34,7 +34,6 @@ impl Node {
     }
 
     /// Returns this node's position if it has retired and no other node continues the backups.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_node(&self) -> Option<LastNode> {
         self.service.extras.backups.last_node()
@@ -42,7 +41,6 @@ impl Node {
 
     /// Retires the node and ends its continuous backup. Fails unless the backup is complete or
     /// another node continues it.
-    #[doc(hidden)]
     pub async fn finish_backup(&mut self) -> Result<(), BackupError> {
         self.retire().await;
         match self.backup.take() {

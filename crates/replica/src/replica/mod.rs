@@ -119,7 +119,6 @@ impl Replica {
     }
 
     /// Returns the writes that this node is executing as the leader in page mode.
-    #[doc(hidden)]
     #[must_use]
     pub const fn running_batch(&self) -> &Arc<crate::RunningBatch> {
         &self.running_batch

@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering;
 impl Replica {
     /// Creates the replica of a named database of this one's store. It shares the settings, the
     /// functions, the memory limits and the change feed.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_named(self: &Arc<Self>, store: Arc<Store>) -> Self {
         Self {
@@ -28,7 +27,6 @@ impl Replica {
 
     /// Records the writer connection that stays open between entries. Returns false if it exceeds
     /// the limit of the named databases. The default database's is part of every memory budget.
-    #[doc(hidden)]
     pub fn keep_writer(&self, writer: Option<&Writer>) -> bool {
         self.root.is_none() || {
             self.sql_memory
@@ -47,7 +45,6 @@ impl Replica {
     /// # Errors
     ///
     /// Returns the store's error. `target` is then still empty.
-    #[doc(hidden)]
     pub fn fork(
         &self,
         source: DatabaseId,
@@ -67,7 +64,6 @@ impl Replica {
     }
 
     /// Like [`fork`](Self::fork), with the pages of a small SQLite file.
-    #[doc(hidden)]
     pub fn fill(
         &self,
         file: &Bytes,
@@ -115,7 +111,6 @@ impl Replica {
     }
 
     /// See [`Databases::has_room_for_copy`](sqlrep_core::Databases::has_room_for_copy).
-    #[doc(hidden)]
     #[must_use]
     pub fn has_room_for_copy(&self) -> bool {
         // A load prevents checkpoints, possibly for hours. The spill file is the limit meanwhile.
@@ -125,7 +120,6 @@ impl Replica {
 
     /// Runs `finish`, which finishes an entry of the default database although named databases
     /// still have to finish earlier ones.
-    #[doc(hidden)]
     pub fn early<T>(&self, finish: impl FnOnce() -> T) -> T {
         self.is_early.store(true, Ordering::Release);
         let finished = finish();
@@ -134,14 +128,12 @@ impl Replica {
     }
 
     /// See [`Databases::pass`](sqlrep_core::Databases::pass).
-    #[doc(hidden)]
     pub fn pass(&self, at: EntryId) {
         (self.feed).report(at.index.0, self.change_feed_since(), EntryEvents::NONE);
         self.store.pass(at.index.0);
     }
 
     /// See [`Databases::has_room_ahead`](sqlrep_core::Databases::has_room_ahead).
-    #[doc(hidden)]
     #[must_use]
     pub fn has_room_ahead(&self) -> bool {
         self.feed.has_room() && !self.store.is_memory_full()

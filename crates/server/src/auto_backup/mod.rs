@@ -187,7 +187,6 @@ impl AutoBackup {
     }
 
     /// Encrypts the uploads with `key`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
         self.destination = self.destination.with_key(key);
@@ -238,7 +237,6 @@ impl AutoRestore {
     }
 
     /// Decrypts the backup with `key`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
         self.source = self.source.with_key(key);

@@ -1,6 +1,5 @@
 //! What an operator sees of a running cluster: its statements, their statistics and its problems.
-//!
-//! This module is internal to sqlrep. Its serializable types are sent between nodes, so their
+//! Its serializable types are sent between nodes, so their
 //! encoding must not change.
 
 mod caller;

@@ -12,7 +12,6 @@ impl Reply {
 
     /// Removes the report that a function wrote, and returns whether there was one. The reply must
     /// belong to a session's call that ends with a SELECT, and its counters must have been taken.
-    #[doc(hidden)]
     pub fn take_function_write(&mut self) -> bool {
         let is_reported = matches!(
             self.outcomes[..],

@@ -50,7 +50,6 @@ fn rename_last(parameters: &mut [Parameter], from: &str, to: &str) {
 
 impl Request {
     /// Creates a request that changes no data, and asks for a reset point in statement mode.
-    #[doc(hidden)]
     #[must_use]
     pub fn reset_point() -> Self {
         Self {
@@ -60,7 +59,6 @@ impl Request {
     }
 
     /// Whether this is the request of [`reset_point`](Self::reset_point).
-    #[doc(hidden)]
     #[must_use]
     pub fn is_reset_point(&self) -> bool {
         matches!(&self.statements[..], [only] if only.sql == codec::RESET_POINT.internal)

@@ -14,7 +14,6 @@ pub(crate) fn message(max: u64) -> String {
 
 impl SqlError {
     /// Whether the request exceeded `steps_max`.
-    #[doc(hidden)]
     #[must_use]
     pub fn exceeds_steps(&self) -> bool {
         self.code == ffi::SQLITE_INTERRUPT && self.message.ends_with(SUFFIX)

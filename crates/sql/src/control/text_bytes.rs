@@ -29,7 +29,6 @@ pub(crate) fn escape(parameters: &mut [Parameter]) {
 
 impl Statement {
     /// Requests the bytes of TEXT that may be invalid UTF-8. See [`Rows::text_blobs`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_text_bytes(mut self) -> Self {
         let request = Parameter::Named(NAME.to_owned(), Value::Null);
@@ -82,7 +81,6 @@ impl Encoder {
 impl Rows {
     /// Returns the row and the column of each BLOB that holds the bytes of a TEXT, in ascending
     /// order. Only a statement [`with_text_bytes`](Statement::with_text_bytes) has any.
-    #[doc(hidden)]
     #[must_use]
     pub fn text_blobs(&self) -> Vec<(usize, usize)> {
         let Some(Some(classes)) = self.types.get(self.columns.len()) else {

@@ -35,7 +35,6 @@ impl Request {
     }
 
     /// Reverts [`with_timeout`](Self::with_timeout).
-    #[doc(hidden)]
     #[must_use]
     pub fn without_timeout(mut self) -> Self {
         if let Some(first) = self.statements.first_mut() {

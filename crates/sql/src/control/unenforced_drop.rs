@@ -23,7 +23,6 @@ pub(crate) fn escape(parameters: &mut [Parameter]) {
 
 impl Statement {
     /// Makes this DROP TABLE keep the rows that refer to its table.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_unenforced_drop(mut self) -> Self {
         let mark = Parameter::Named(NAME.to_owned(), Value::Null);

@@ -142,7 +142,6 @@ impl Draft {
 
     /// Returns a token that stops a long statement, which ends the transaction. Unlike an
     /// interrupt, it also affects a statement that hasn't started yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn stop_token(&self) -> Stop {
         self.stop.clone()

@@ -25,7 +25,6 @@ impl Writer {
     }
 
     /// Returns the memory that SQLite holds for this connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.connection.meter().held().try_into().unwrap_or(0)

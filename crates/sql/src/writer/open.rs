@@ -95,7 +95,6 @@ impl Writer {
     /// Fails the running statement with `interrupted` while `check` returns true. As after a
     /// timeout, the statement has no effect, and no later statement of its request runs. It is
     /// ignored if other nodes execute the same statements.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_cancel_check(mut self, check: Arc<dyn Fn() -> bool + Send + Sync>) -> Self {
         if !self.state.replayed {

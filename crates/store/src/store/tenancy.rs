@@ -15,7 +15,6 @@ impl Store {
     /// # Errors
     ///
     /// Fails if the tenant's files are damaged, missing or unreadable.
-    #[doc(hidden)]
     pub fn database(self: &Arc<Self>, id: DatabaseId) -> Result<Arc<Self>, StoreError> {
         if id == self.id {
             return Ok(self.clone());
@@ -46,7 +45,6 @@ impl Store {
     }
 
     /// Returns the ID of this store's database.
-    #[doc(hidden)]
     #[must_use]
     pub const fn id(&self) -> DatabaseId {
         self.id
@@ -59,20 +57,17 @@ impl Store {
     }
 
     /// Sets the observer of all tenants. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn observe_tenants(&self, observer: Arc<dyn TenantObserver>) {
         self.shared.tenants.observer.get_or_init(|| observer);
     }
 
     /// Replaces the size limits of all tenants.
-    #[doc(hidden)]
     pub fn limit_tenants(&self, limits: TenantLimits) {
         *self.shared.tenants.limits.lock() = Some(limits);
     }
 
     /// Returns this database's size limit in bytes if a change from `before` to `after` pages
     /// violates it. A database above its limit can still change as long as it doesn't grow.
-    #[doc(hidden)]
     #[must_use]
     pub fn exceeded_limit(&self, before: PageCount, after: PageCount) -> Option<u64> {
         let id = self.tenant_id().filter(|_| after.0 > before.0)?;
@@ -82,7 +77,6 @@ impl Store {
     }
 
     /// Returns false for the stale store of a tenant.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.is_current_in(&self.shared.tenants.state())
@@ -102,7 +96,6 @@ impl Store {
 
     /// Removes the tenant `id` with the entry that is finished next. Its files are deleted once
     /// that entry is durable and they have no readers.
-    #[doc(hidden)]
     pub fn remove_tenant(&self, id: DatabaseId) {
         let mut state = self.shared.tenants.state();
         state.stores.remove(&id);
@@ -115,19 +108,16 @@ impl Store {
     /// # Errors
     ///
     /// As [`finish`](Self::finish).
-    #[doc(hidden)]
     pub fn finish_early(&self, finish: Finish) -> Result<(), StoreError> {
         (self.shared.tenants.state()).finish_early(&self.live(), finish)
     }
 
     /// Records that all databases have finished the entries up to `index`.
-    #[doc(hidden)]
     pub fn pass(&self, index: u64) {
         self.shared.tenants.state().pass(index);
     }
 
     /// Returns the committed state of the database `id`, without opening it.
-    #[doc(hidden)]
     #[must_use]
     pub fn state_of(&self, id: DatabaseId) -> TenantState {
         match id == self.id {
@@ -137,21 +127,18 @@ impl Store {
     }
 
     /// Returns the committed states of all tenants, without opening them.
-    #[doc(hidden)]
     #[must_use]
     pub fn tenant_states(&self) -> Vec<TenantState> {
         self.shared.tenants.state().states()
     }
 
     /// Returns the number of pages in all tenants.
-    #[doc(hidden)]
     #[must_use]
     pub fn tenant_pages(&self) -> u64 {
         self.shared.tenants.state().pages
     }
 
     /// Returns the number of pins on all tenants.
-    #[doc(hidden)]
     #[must_use]
     pub fn tenant_pins(&self) -> usize {
         let open = self.shared.memory.users().into_iter();
@@ -162,7 +149,6 @@ impl Store {
 
     /// Like [`checksum_at`](Self::checksum_at), for all databases together. Without tenants, both
     /// are equal.
-    #[doc(hidden)]
     #[must_use]
     pub fn total_checksum_at(&self, index: u64) -> Option<u64> {
         let state = self.shared.tenants.state();
@@ -170,7 +156,6 @@ impl Store {
     }
 
     /// Pins the anchor of the default database and of all tenants.
-    #[doc(hidden)]
     #[must_use]
     pub fn pin_all(&self, kind: PinKind) -> (Pin, TenantPins) {
         let mut state = self.shared.tenants.state();
@@ -178,7 +163,6 @@ impl Store {
     }
 
     /// Returns whether the files of the tenant `id` contain its committed state.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_tenant_clean(&self, id: DatabaseId) -> bool {
         self.shared.tenants.state().clean(id).is_some()
@@ -190,7 +174,6 @@ impl Store {
     /// # Errors
     ///
     /// Fails on a disk error.
-    #[doc(hidden)]
     pub fn receive_tenant(
         &self,
         executor: &dyn Executor,
@@ -219,7 +202,6 @@ impl Store {
     /// # Errors
     ///
     /// Returns [`StoreError::Received`] unless those files contain `state`.
-    #[doc(hidden)]
     pub fn keep_tenant(
         &self,
         snapshot: &mut Installer,

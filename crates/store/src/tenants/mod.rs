@@ -48,7 +48,6 @@ use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An applied state of a tenant.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantState {
     /// The tenant's last entry, or `None` if it has had none.

@@ -6,7 +6,6 @@ use sqlrep_env::DatabaseId;
 /// Follows the committed changes of all tenants, including those that are closed soon afterwards.
 /// The methods are called under the store's locks, before a reader can see the change, so they must
 /// be quick and must not use the store.
-#[doc(hidden)]
 pub trait TenantObserver: Send + Sync {
     /// An entry has written or added `pages`.
     fn changed(&self, id: DatabaseId, before: &EntryEnd, after: &EntryEnd, pages: &[PageNumber]);
@@ -19,5 +18,4 @@ pub trait TenantObserver: Send + Sync {
 }
 
 /// Returns the size in bytes beyond which a tenant must not grow, or 0 if it has no limit.
-#[doc(hidden)]
 pub type TenantLimits = Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>;

@@ -8,7 +8,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// The state of every tenant at one anchor.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct TenantPins {
     pub(super) tenants: Arc<Tenants>,

@@ -52,10 +52,8 @@ pub enum BuiltIns {
     /// Everything.
     All,
     /// Like `Deterministic`, with REGEXP as in version 7 of the execution rules.
-    #[doc(hidden)]
     DeterministicV7,
     /// Like `Deterministic`, but a table can store NaN, as in versions 8 and 9 of the rules.
-    #[doc(hidden)]
     DeterministicV8,
 }
 

@@ -35,7 +35,6 @@ pub fn library(bench: &HttpBench, on_result: &mut dyn FnMut(Report)) -> Result<(
 /// # Errors
 ///
 /// As for [`library`].
-#[doc(hidden)]
 pub fn library_with_delay(
     bench: &HttpBench,
     delay: Option<Duration>,

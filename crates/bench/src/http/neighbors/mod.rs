@@ -139,7 +139,6 @@ async fn scale_rows(
 /// # Errors
 ///
 /// Fails if a node fails, or if it rejects a request that isn't part of a flood.
-#[doc(hidden)]
 pub fn neighbors(bench: &HttpBench, count: usize) -> Result<Report, BenchError> {
     let (runtime, count) = (runtime()?, count.max(CLIENTS));
     let memory = format!("--memory={MEMORY_MIB}MiB");
