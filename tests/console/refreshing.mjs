@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { clusterAddress, get, open, protectedAddress, request } from "./user.mjs";
 
 /** @typedef {import("./user.mjs").User} User */
-/** @typedef {import("../../crates/http-api/console/node.js").Member} Member */
+/** @typedef {import("../../crates/protocols/http-api/console/node.js").Member} Member */
 
 /**
  * Waits until a view has shown a response that was requested after this call. It has when it sends

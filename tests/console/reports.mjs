@@ -267,7 +267,7 @@ export const TESTS = [
 /** Kills the leader during a transaction on a follower. */
 export async function aLostLeaderIsReported() {
   await resetAccount();
-  /** @type {import("../../crates/http-api/console/node.js").Member[]} */
+  /** @type {import("../../crates/protocols/http-api/console/node.js").Member[]} */
   const members = (await get("/nodes?ver=2")).nodes;
   const hostOf = (/** @type {boolean} */ isLeader) =>
     new URL(members.find(({ leader }) => leader === isLeader)?.api_addr ?? "").host;

@@ -35,7 +35,7 @@ const COPIES: [(&str, &str); 9] = [
     ("CHANGELOG.md", "share/doc/sqlrep"),
     ("LICENSE-APACHE", "share/doc/sqlrep"),
     ("LICENSE-MIT", "share/doc/sqlrep"),
-    ("crates/http-api/licenses.txt", "share/doc/sqlrep"),
+    ("crates/protocols/http-api/licenses.txt", "share/doc/sqlrep"),
 ];
 
 /// Packages the binary of `--program`, or else a new production build.

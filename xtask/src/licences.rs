@@ -41,7 +41,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
 }
 
 /// The file that a node serves at `/licenses`.
-const LIST: &str = "crates/http-api/licenses.txt";
+const LIST: &str = "crates/protocols/http-api/licenses.txt";
 
 /// Regenerates the list.
 pub(crate) fn write(tree: &Tree) -> ExitCode {

@@ -16,46 +16,46 @@ const BANNED: [(&str, &[&str], &str); 6] = [
         &[
             // These have formats and files that differ for the default database.
             "crates/core/",
-            "crates/engine/",
-            "crates/feed/",
-            "crates/node/",
-            "crates/page-server/",
-            "crates/uploader/",
-            "crates/replica/",
-            "crates/sim/",
-            "crates/store/",
-            "crates/env/src/pool.rs",
-            "crates/access/src/databases.rs",
-            "crates/service/src/catalog.rs",
-            "crates/http-api/src/admin/backup.rs",
-            "crates/server/src/maintenance.rs",
-            "crates/mount-files/src/directory/names/state.rs",
+            "crates/assembly/engine/",
+            "crates/change-feed/feed/",
+            "crates/assembly/node/",
+            "crates/mounts/page-server/",
+            "crates/backups/uploader/",
+            "crates/storage/replica/",
+            "crates/tools/sim/",
+            "crates/storage/store/",
+            "crates/platform/env/src/pool.rs",
+            "crates/platform/access/src/databases.rs",
+            "crates/protocols/service/src/catalog.rs",
+            "crates/protocols/http-api/src/admin/backup.rs",
+            "crates/assembly/server/src/maintenance.rs",
+            "crates/mounts/mount-files/src/directory/names/state.rs",
         ],
         "protocols must treat all databases alike, through sqlrep_service::catalog::Handle",
     ),
     (
         "std::fs::",
         &[
-            "crates/access/",
-            "crates/backup/",
-            "crates/disk/",
-            "crates/env/src/memory.rs",
-            "crates/extension/",
-            "crates/fuse/",
-            "crates/user-file/",
-            "crates/mount-files/",
-            "crates/server/",
+            "crates/platform/access/",
+            "crates/backups/backup/",
+            "crates/platform/disk/",
+            "crates/platform/env/src/memory.rs",
+            "crates/mounts/extension/",
+            "crates/mounts/fuse/",
+            "crates/mounts/user-file/",
+            "crates/mounts/mount-files/",
+            "crates/assembly/server/",
             "crates/cli/",
-            "crates/bench/",
-            "crates/mirror/",
+            "crates/tools/bench/",
+            "crates/change-feed/mirror/",
             // The dynamic linker loads an extension by path.
-            "crates/node/src/extensions/stage.rs",
-            "crates/vfs/src/loadable.rs",
+            "crates/assembly/node/src/extensions/stage.rs",
+            "crates/sqlite/vfs/src/loadable.rs",
             // The file is an application's.
-            "crates/vfs/src/file_lease.rs",
+            "crates/sqlite/vfs/src/file_lease.rs",
             // The file defines the time zone of the machine.
-            "crates/vfs/src/machine_zone.rs",
-            "crates/vfs/examples/",
+            "crates/sqlite/vfs/src/machine_zone.rs",
+            "crates/sqlite/vfs/examples/",
             "crates/host/examples/",
             "crates/sqlrep/examples/",
             // The directory is that of an application's mount.
@@ -66,20 +66,20 @@ const BANNED: [(&str, &[&str], &str); 6] = [
     ),
     (
         "SystemTime::now(",
-        &["crates/env/src/real.rs", "crates/fuse/"],
+        &["crates/platform/env/src/real.rs", "crates/mounts/fuse/"],
         "time must come from sqlrep_env::Clock",
     ),
     (
         "thread::sleep(",
         &[
-            "crates/launcher/",
-            "crates/fuse/src/neighbors.rs",
+            "crates/tools/launcher/",
+            "crates/mounts/fuse/src/neighbors.rs",
             "crates/cli/src/commands/files/mounted.rs",
             // A signal handler waits for the log, and can take no lock.
             "crates/cli/src/output/logging/queue.rs",
             "crates/cli/src/commands/migration/database.rs",
             "crates/cli/src/commands/shell/connection.rs",
-            "crates/extension/src/client.rs",
+            "crates/mounts/extension/src/client.rs",
             "xtask/src/relay.rs",
         ],
         "threads must not wait by sleeping",
@@ -87,23 +87,23 @@ const BANNED: [(&str, &[&str], &str); 6] = [
     (
         "tokio::net::",
         &[
-            "crates/access/src/http/",
-            "crates/backup/",
+            "crates/platform/access/src/http/",
+            "crates/backups/backup/",
             "crates/transport-tcp/",
-            "crates/dqlite/",
-            "crates/http-api/",
-            "crates/service/",
-            "crates/engine/",
-            "crates/feed/",
-            "crates/node/",
-            "crates/page-server/",
-            "crates/uploader/",
-            "crates/mount-files/",
-            "crates/server/",
+            "crates/protocols/dqlite/",
+            "crates/protocols/http-api/",
+            "crates/protocols/service/",
+            "crates/assembly/engine/",
+            "crates/change-feed/feed/",
+            "crates/assembly/node/",
+            "crates/mounts/page-server/",
+            "crates/backups/uploader/",
+            "crates/mounts/mount-files/",
+            "crates/assembly/server/",
             "crates/cli/",
-            "crates/bench/",
-            "crates/otlp/",
-            "crates/webhook/",
+            "crates/tools/bench/",
+            "crates/protocols/otlp/",
+            "crates/change-feed/webhook/",
             "crates/host/examples/",
             "crates/sqlrep/examples/",
             "examples/",
@@ -166,15 +166,19 @@ fn product_lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn check_unsafe(file: &SourceFile, problems: &mut Vec<String>) {
-    let allowed = ["crates/vfs/", "crates/extension/src/ffi/", "xtask/"];
+    let allowed = [
+        "crates/sqlite/vfs/",
+        "crates/mounts/extension/src/ffi/",
+        "xtask/",
+    ];
     if allowed.iter().any(|prefix| file.path.starts_with(prefix)) {
         return;
     }
     let words = |line: &str| line.contains("unsafe {") || line.contains("unsafe fn");
     if file.text.lines().any(words) {
         problems.push(format!(
-            "{} contains unsafe code, which is allowed only in crates/vfs and \
-             crates/extension/src/ffi",
+            "{} contains unsafe code, which is allowed only in crates/sqlite/vfs and \
+             crates/mounts/extension/src/ffi",
             file.path
         ));
     }
@@ -225,16 +229,16 @@ mod tests {
             1
         );
         let text = "//! S.\nunsafe fn a() {}\n";
-        assert!(found("crates/vfs/src/x.rs", text).is_empty());
-        assert!(found("crates/extension/src/ffi/x.rs", text).is_empty());
-        assert_eq!(found("crates/extension/src/x.rs", text).len(), 1);
+        assert!(found("crates/sqlite/vfs/src/x.rs", text).is_empty());
+        assert!(found("crates/mounts/extension/src/ffi/x.rs", text).is_empty());
+        assert_eq!(found("crates/mounts/extension/src/x.rs", text).len(), 1);
     }
 
     #[test]
     fn restricted_calls_are_allowed_only_in_listed_paths() {
         let text = "//! S.\nfn a() { SystemTime::now(); }\n";
         assert_eq!(found("crates/core/src/x.rs", text).len(), 1);
-        assert!(found("crates/env/src/real.rs", text).is_empty());
+        assert!(found("crates/platform/env/src/real.rs", text).is_empty());
         assert!(
             found(
                 "crates/core/src/x.rs",

@@ -34,9 +34,9 @@ const ENTRY_POINTS: &str = "
 | --- | --- |
 | A flag of a command | The command's module in `crates/cli/src/commands`, or the `arguments.rs` in that module's directory if it has one. The flags that select a node are in `crates/cli/src/client/remote.rs`. |
 | The list of commands, or the examples in the help | `crates/cli/src/command_line` |
-| A metric | `crates/service/src/metrics.rs` declares it, and `docs/reference/metrics.md` describes it. A counter's name ends in `_total`. `crates/node/src/service/status.rs` collects the node's values, and `crates/http-api/src/monitoring/metrics.rs` those of the HTTP API. |
-| An HTTP endpoint | `crates/http-api/src/routes.rs` |
-| A setting of the whole cluster | `crates/engine/src/settings` |
+| A metric | `crates/protocols/service/src/metrics.rs` declares it, and `docs/reference/metrics.md` describes it. A counter's name ends in `_total`. `crates/assembly/node/src/service/status.rs` collects the node's values, and `crates/protocols/http-api/src/monitoring/metrics.rs` those of the HTTP API. |
+| An HTTP endpoint | `crates/protocols/http-api/src/routes.rs` |
+| A setting of the whole cluster | `crates/assembly/engine/src/settings` |
 | An end-to-end test | See [the tests](../tests/README.md). |
 
 [Architecture](../ARCHITECTURE.md) explains how the crates work together.

@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn only_paths_in_backticks_are_checked() {
-        let text = "see `crates/env/src/lib.rs` and crates/none, `docs/<name>.md`, `cargo test`";
-        assert!(paths(text).eq(["crates/env/src/lib.rs"]));
+        let text =
+            "see `crates/platform/env/src/lib.rs` and crates/none, `docs/<name>.md`, `cargo test`";
+        assert!(paths(text).eq(["crates/platform/env/src/lib.rs"]));
     }
 }

@@ -72,45 +72,45 @@ type Paths = &'static [&'static str];
 const EVERYTHING: Paths = &[""];
 const MANIFESTS: Paths = &["Cargo.toml", "Cargo.lock"];
 const REPLICATION: Paths = &[
-    "crates/changes/src/",
+    "crates/change-feed/changes/src/",
     "crates/core/src/",
-    "crates/disk/src/",
-    "crates/engine/src/",
-    "crates/env/src/",
-    "crates/feed/src/",
+    "crates/platform/disk/src/",
+    "crates/assembly/engine/src/",
+    "crates/platform/env/src/",
+    "crates/change-feed/feed/src/",
     "crates/host/src/duties/",
-    "crates/node/src/",
-    "crates/page-server/src/",
-    "crates/uploader/src/",
-    "crates/raft-log/src/",
-    "crates/replica/src/",
-    "crates/row-diff/src/",
+    "crates/assembly/node/src/",
+    "crates/mounts/page-server/src/",
+    "crates/backups/uploader/src/",
+    "crates/storage/raft-log/src/",
+    "crates/storage/replica/src/",
+    "crates/change-feed/row-diff/src/",
     "crates/statement-sm/src/",
-    "crates/store/src/",
+    "crates/storage/store/src/",
     "crates/transport-tcp/src/",
     "crates/wal-sm/src/",
 ];
 const SQL: Paths = &[
-    "crates/alter/src/",
-    "crates/lexer/src/",
-    "crates/script/src/",
-    "crates/sql/src/",
-    "crates/vfs/src/",
+    "crates/sqlite/alter/src/",
+    "crates/sqlite/lexer/src/",
+    "crates/sqlite/script/src/",
+    "crates/sqlite/sql/src/",
+    "crates/sqlite/vfs/src/",
 ];
 const SIMULATION: &[Paths] = &[
     REPLICATION,
     SQL,
     BACKUP,
     &[
-        "crates/page-client/src/",
-        "crates/sim/src/",
+        "crates/tools/page-client/src/",
+        "crates/tools/sim/src/",
         "xtask/src/sim",
     ],
 ];
 const BACKUP: Paths = &[
-    "crates/backup/src/",
-    "crates/ltx/src/",
-    "crates/uploader/src/",
+    "crates/backups/backup/src/",
+    "crates/backups/ltx/src/",
+    "crates/backups/uploader/src/",
 ];
 const LITESTREAM: &[Paths] = &[
     BACKUP,
@@ -120,37 +120,40 @@ const LITESTREAM: &[Paths] = &[
         "xtask/src/backups",
     ],
 ];
-const HTTP: Paths = &["crates/access/src/", "crates/http-api/src/"];
+const HTTP: Paths = &[
+    "crates/platform/access/src/",
+    "crates/protocols/http-api/src/",
+];
 /// What every client protocol relies on, and the code that installs and runs the clients.
 const SERVICE: Paths = &[
-    "crates/engine/src/requests/",
-    "crates/node/src/service/",
-    "crates/engine/src/session/",
-    "crates/service/src/",
+    "crates/assembly/engine/src/requests/",
+    "crates/assembly/node/src/service/",
+    "crates/assembly/engine/src/session/",
+    "crates/protocols/service/src/",
     "xtask/src/clients",
 ];
 const MOUNTS: Paths = &[
-    "crates/extension/src/",
-    "crates/file-format/src/",
-    "crates/page-server/src/",
-    "crates/pages-wire/src/",
-    "crates/mount-files/src/",
-    "crates/user-file/src/",
+    "crates/mounts/extension/src/",
+    "crates/sqlite/file-format/src/",
+    "crates/mounts/page-server/src/",
+    "crates/mounts/pages-wire/src/",
+    "crates/mounts/mount-files/src/",
+    "crates/mounts/user-file/src/",
     "tests/apps/",
     "xtask/src/apps",
 ];
 /// What every end-to-end test runs.
 const END_TO_END: Paths = &[
     "crates/cli/src/",
-    "crates/mount-files/src/",
-    "crates/server/src/",
+    "crates/mounts/mount-files/src/",
+    "crates/assembly/server/src/",
     "tests/tests/",
 ];
 const INSTALLATION: &[Paths] = &[
     MANIFESTS,
     &[
         "crates/cli/build.rs",
-        "crates/extension/build.rs",
+        "crates/mounts/extension/build.rs",
         "crates/sqlrep/",
         "xtask/src/install",
     ],
@@ -189,7 +192,10 @@ const SUITES: &[Suite] = &[
     )
     .watches(&[
         REPLICATION,
-        &["crates/node/tests/node/simulated/", "crates/vfs/src/"],
+        &[
+            "crates/assembly/node/tests/node/simulated/",
+            "crates/sqlite/vfs/src/",
+        ],
     ])
     // `cargo test` has only a sample of these, so they run outside the budget.
     .in_ci(0),
@@ -209,7 +215,10 @@ const SUITES: &[Suite] = &[
         REPLICATION,
         END_TO_END,
         BACKUP,
-        &["crates/mirror/src/", "crates/webhook/src/"],
+        &[
+            "crates/change-feed/mirror/src/",
+            "crates/change-feed/webhook/src/",
+        ],
     ])
     .in_ci(3),
     Suite::new(
@@ -224,7 +233,10 @@ const SUITES: &[Suite] = &[
         SERVICE,
         SQL,
         MOUNTS,
-        &["crates/connection/src/", "crates/hrana/src/"],
+        &[
+            "crates/protocols/connection/src/",
+            "crates/protocols/hrana/src/",
+        ],
     ])
     .in_ci(3),
     Suite::new(
@@ -239,8 +251,8 @@ const SUITES: &[Suite] = &[
         .in_ci(2),
     Suite::new("console", "cargo xtask console")
         .watches(&[&[
-            "crates/http-api/console/",
-            "crates/http-api/src/monitoring/",
+            "crates/protocols/http-api/console/",
+            "crates/protocols/http-api/src/monitoring/",
             "biome.json",
             "tests/console/",
             "tests/migrations/",
@@ -265,8 +277,8 @@ const SUITES: &[Suite] = &[
             SERVICE,
             SQL,
             &[
-                "crates/connection/src/",
-                "crates/dqlite/src/",
+                "crates/protocols/connection/src/",
+                "crates/protocols/dqlite/src/",
                 "tests/dqlite/",
                 "xtask/src/dqlite",
             ],
@@ -278,8 +290,8 @@ const SUITES: &[Suite] = &[
             SERVICE,
             SQL,
             &[
-                "crates/connection/src/",
-                "crates/hrana/src/",
+                "crates/protocols/connection/src/",
+                "crates/protocols/hrana/src/",
                 "tests/drivers/",
                 "xtask/src/drivers",
             ],
@@ -307,7 +319,7 @@ const SUITES: &[Suite] = &[
             r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ] && [ "$(uname -m)" = x86_64 ] &&
            command -v micromamba"#,
         )
-        .watches(&[MOUNTS, &["crates/fuse/src/"]]),
+        .watches(&[MOUNTS, &["crates/mounts/fuse/src/"]]),
     Suite::new("migrations", "cargo xtask migrations")
         .requires("root and FUSE", r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ]"#)
         .watches(&[
@@ -315,9 +327,9 @@ const SUITES: &[Suite] = &[
             SERVICE,
             SQL,
             &[
-                "crates/connection/src/",
-                "crates/fuse/src/",
-                "crates/hrana/src/",
+                "crates/protocols/connection/src/",
+                "crates/mounts/fuse/src/",
+                "crates/protocols/hrana/src/",
                 "tests/migrations/",
                 "xtask/src/drivers",
                 "xtask/src/migrations",
@@ -329,8 +341,8 @@ const SUITES: &[Suite] = &[
             r#"grep -q '^12\.' /etc/debian_version && [ "$(id -u)" = 0 ] && [ -w /dev/fuse ]"#,
         )
         .watches(&[&[
-            "crates/extension/",
-            "crates/fuse/",
+            "crates/mounts/extension/",
+            "crates/mounts/fuse/",
             "tests/endurance/nodes.py",
             "tests/sqlite/",
             "xtask/src/sqlite",
@@ -342,7 +354,7 @@ const SUITES: &[Suite] = &[
             "crates/cli/src/commands/library/",
             "crates/cli/src/commands/mount/",
             "crates/cli/src/supervisor/",
-            "crates/fuse/src/",
+            "crates/mounts/fuse/src/",
             "deploy/debian/",
             "deploy/sqlrep.service",
             "docs/applications/three-machines.md",
@@ -387,20 +399,20 @@ const SUITES: &[Suite] = &[
     ]),
     Suite::new("planted", "cargo xtask planted").watches(&[&[
         "crates/core/",
-        "crates/engine/",
-        "crates/feed/",
-        "crates/node/",
-        "crates/page-server/",
-        "crates/uploader/",
-        "crates/raft-log/",
-        "crates/store/",
-        "crates/vfs/",
+        "crates/assembly/engine/",
+        "crates/change-feed/feed/",
+        "crates/assembly/node/",
+        "crates/mounts/page-server/",
+        "crates/backups/uploader/",
+        "crates/storage/raft-log/",
+        "crates/storage/store/",
+        "crates/sqlite/vfs/",
         "crates/wal-sm/",
         "xtask/planted/",
         "xtask/src/planted",
     ]]),
     Suite::new("valgrind", "cargo xtask valgrind")
-        .watches(&[SQL, &["crates/replica/src/", "xtask/src/valgrind"]]),
+        .watches(&[SQL, &["crates/storage/replica/src/", "xtask/src/valgrind"]]),
     Suite::new("sim", "cargo xtask sim --minutes 90").watches(SIMULATION),
     // A simulated node that is dropped leaves connections open, which slows the later seeds of its
     // process.
@@ -412,7 +424,7 @@ const SUITES: &[Suite] = &[
     .watches(&[
         SQL,
         &[
-            "crates/sim/src/differential/",
+            "crates/tools/sim/src/differential/",
             "crates/statement-sm/src/",
             "crates/wal-sm/src/",
         ],

@@ -1,7 +1,7 @@
 //! `--extensions-path` on real processes.
 
 mod nested;
-#[path = "../../../../crates/node/tests/node/loadable/sample.rs"]
+#[path = "../../../../crates/assembly/node/tests/node/loadable/sample.rs"]
 mod sample;
 
 use crate::harness::cluster::Cluster;

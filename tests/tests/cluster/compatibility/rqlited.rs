@@ -120,7 +120,7 @@ fn unsupported_rqlited_flags_are_rejected() {
     }
 }
 
-/// The export is unencrypted, so this test searches the raw bytes. `crates/otlp` has a collector
+/// The export is unencrypted, so this test searches the raw bytes. `crates/protocols/otlp` has a collector
 /// that decodes them.
 #[test]
 fn metrics_are_exported_to_an_opentelemetry_collector() {

@@ -87,7 +87,7 @@ fn forked_processes_write_and_a_dead_node_serves_no_cached_rows() {
     let mut cluster = Mounted::start(&["--mount-reads=local"]);
     let (_, follower) = cluster.leader_and_follower();
     let (library, path) = (Library::new(), cluster.marker(follower));
-    let script = include_str!("../../../../crates/extension/tests/extension/fork.py");
+    let script = include_str!("../../../../crates/mounts/extension/tests/extension/fork.py");
     let mut python = library.preloaded("python3");
     python.args(["-c", script]).arg(&path);
     let forked = run(python, "");

@@ -1,7 +1,7 @@
 //! `--mount` and libsqlrep: applications that use their own SQLite on a cluster's database. These
 //! tests need `python3`.
 
-#[path = "../../../../crates/extension/tests/extension/application.rs"]
+#[path = "../../../../crates/mounts/extension/tests/extension/application.rs"]
 mod application;
 mod chains;
 mod change_counter;
@@ -22,7 +22,7 @@ mod mounted;
 mod named;
 mod originals;
 mod replacement;
-#[path = "../../../../crates/extension/tests/extension/semantics.rs"]
+#[path = "../../../../crates/mounts/extension/tests/extension/semantics.rs"]
 mod semantics;
 mod singletons;
 mod stepped;

@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_the_same_metrics() {
-        let page = include_str!("../../../docs/reference/metrics.md");
+        let page = include_str!("../../../../docs/reference/metrics.md");
         let row = |(name, help): (&str, &str)| format!("| `sqlrep_{name}` | {help} |");
         let rows: Vec<String> = METRICS.iter().copied().map(row).collect();
         assert!(
@@ -188,8 +188,8 @@ mod tests {
 
     #[test]
     fn alerts_and_dashboard_use_existing_metrics() {
-        let alerts = include_str!("../../../deploy/alerts.yaml");
-        let dashboard = include_str!("../../../deploy/grafana.json");
+        let alerts = include_str!("../../../../deploy/alerts.yaml");
+        let dashboard = include_str!("../../../../deploy/grafana.json");
         for (file, minimum) in [(alerts, 8), (dashboard, 12)] {
             let parts = file.split("sqlrep_").skip(1);
             let mut seen = 0;

@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn documentation_has_the_same_table() {
-        let page = include_str!("../../../../docs/reference/sql.md");
+        let page = include_str!("../../../../../docs/reference/sql.md");
         let (_, rest) = page.split_once("\n## Pragmas\n").unwrap();
         let (section, _) = rest.split_once("\n#").unwrap();
         for pragma in table::ALL {

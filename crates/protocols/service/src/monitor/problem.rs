@@ -120,8 +120,8 @@ mod tests {
 
     #[test]
     fn every_kind_has_an_alert_rule_and_a_row_in_the_manual() {
-        let alerts = include_str!("../../../../deploy/alerts.yaml");
-        let page = include_str!("../../../../docs/reference/metrics.md");
+        let alerts = include_str!("../../../../../deploy/alerts.yaml");
+        let page = include_str!("../../../../../docs/reference/metrics.md");
         for kind in ProblemKind::ALL.iter().map(|kind| kind.name()) {
             let rule = format!("expr: sqlrep_problem{{kind=\"{kind}\"}} == 1\n");
             assert!(alerts.contains(&rule), "{kind} has no alert rule");

@@ -102,7 +102,7 @@ pub const FAULTS: &[&str] = &faults::KINDS;
 pub const CLIENT_FAULTS: &[&str] = &[client::INTERNAL_ERRORS];
 
 /// The message of the panic that clients deliberately trigger in a node. It must equal the `expect`
-/// message in `crates/sql/src/writer/savepoints.rs`.
+/// message in `crates/sqlite/sql/src/writer/savepoints.rs`.
 pub const EXPECTED_PANIC: &str = "SQLite accepted the name, so the savepoint is open";
 
 /// The ways in which interactive transactions end, by their names in [`Report::counts`].
