@@ -81,7 +81,11 @@ pub(crate) fn throwaway_build_options(tree: &Tree) -> Vec<String> {
         let prefix = if name == "sqlrep" { "" } else { "sqlrep-" };
         settings.map(|setting| format!("--config=profile.dev.package.{prefix}{name}.{setting}"))
     };
-    tree.crates().into_iter().flat_map(options).collect()
+    tree.crates()
+        .into_iter()
+        .map(|one| one.name)
+        .flat_map(options)
+        .collect()
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 //! - Only `cli` knows flags, log setup and exit codes, and it has no server logic.
 //! - The API of `sqlrep` has no types of the other crates.
 
-use crate::tree::Tree;
+use crate::tree::{Crate, Tree};
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
@@ -95,13 +95,13 @@ const RESTRICTED: [(&str, &[&str]); 4] = [
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for name in tree.crates() {
+    for Crate { name, directory } in tree.crates() {
         let Some(level) = level(name) else {
-            problems.push(format!("crates/{name} has no level in xtask/src/layers.rs"));
+            problems.push(format!("{directory} has no level in xtask/src/layers.rs"));
             continue;
         };
         let manifest = tree
-            .text(&format!("crates/{name}/Cargo.toml"))
+            .text(&format!("{directory}/Cargo.toml"))
             .unwrap_or_default();
         check_manifest(name, level, manifest, &mut problems);
     }

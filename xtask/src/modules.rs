@@ -21,10 +21,10 @@ struct Layout {
 const LAYOUTS: &[Layout] = &[
     CORE,
     ENGINE,
-    without_cycles("feed"),
-    without_cycles("page-server"),
-    without_cycles("uploader"),
-    without_cycles("mount-files"),
+    without_cycles("change-feed/feed"),
+    without_cycles("mounts/page-server"),
+    without_cycles("backups/uploader"),
+    without_cycles("mounts/mount-files"),
     NODE,
     HTTP_API,
     SERVER,
@@ -59,7 +59,7 @@ const CLI: Layout = Layout {
 };
 
 const BACKUP: Layout = Layout {
-    name: "backup",
+    name: "backups/backup",
     levels: &[
         ("store", 1),
         ("clock_steps", 2),
@@ -99,7 +99,7 @@ const BACKUP: Layout = Layout {
 };
 
 const SERVER: Layout = Layout {
-    name: "server",
+    name: "assembly/server",
     levels: &[
         ("auto_backup", 1),
         ("options", 2),
@@ -120,7 +120,7 @@ const SERVER: Layout = Layout {
 
 /// The table for this crate is in its `lib.rs`.
 const HTTP_API: Layout = Layout {
-    name: "http-api",
+    name: "protocols/http-api",
     levels: &[
         ("body_memory", 1),
         ("format", 1),
@@ -160,7 +160,7 @@ const CORE: Layout = Layout {
 };
 
 const ENGINE: Layout = Layout {
-    name: "engine",
+    name: "assembly/engine",
     levels: &[
         ("settings", 1),
         ("activity", 2),
@@ -174,7 +174,7 @@ const ENGINE: Layout = Layout {
 };
 
 const NODE: Layout = Layout {
-    name: "node",
+    name: "assembly/node",
     levels: &[
         ("directory", 1),
         ("extensions", 2),

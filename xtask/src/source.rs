@@ -1,7 +1,7 @@
 //! Checks the conventions for source files: each starts with a module comment and has a limited
 //! length, unsafe code is confined, and the operating system is accessed through traits.
 
-use crate::tree::{SourceFile, Tree};
+use crate::tree::{Crate, SourceFile, Tree};
 
 /// Maximum number of lines in a file.
 const LINES_MAX: usize = 700;
@@ -127,8 +127,8 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
             ));
         }
     }
-    for name in tree.crates() {
-        let path = format!("crates/{name}/src/lib.rs");
+    for Crate { name, directory } in tree.crates() {
+        let path = format!("{directory}/src/lib.rs");
         let text = tree.text(&path).unwrap_or_default();
         let attribute = match name {
             "vfs" => continue,

@@ -65,17 +65,29 @@ impl Tree {
     }
 
     /// Returns the names of the directories in `crates/`.
-    pub(crate) fn crates(&self) -> Vec<&str> {
-        let name = |file: &'_ SourceFile| -> Option<usize> {
-            file.path
-                .strip_prefix("crates/")?
-                .strip_suffix("/Cargo.toml")
-                .map(str::len)
-        };
-        self.files
+    pub(crate) fn crates(&self) -> Vec<Crate<'_>> {
+        let manifests = self
+            .files
             .iter()
-            .filter_map(|file| name(file).map(|len| &file.path["crates/".len()..][..len]))
-            .collect()
+            .filter(|file| file.path.starts_with("crates/"));
+        let directories = manifests.filter_map(|file| file.path.strip_suffix("/Cargo.toml"));
+        directories.filter_map(Crate::at).collect()
+    }
+}
+
+/// A crate of the product.
+#[derive(Clone, Copy)]
+pub(crate) struct Crate<'a> {
+    /// The name of its package, without `sqlrep-`.
+    pub(crate) name: &'a str,
+    /// Its directory, relative to the root.
+    pub(crate) directory: &'a str,
+}
+
+impl<'a> Crate<'a> {
+    fn at(directory: &'a str) -> Option<Self> {
+        let (_, name) = directory.rsplit_once('/')?;
+        Some(Self { name, directory })
     }
 }
 

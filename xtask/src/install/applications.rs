@@ -71,7 +71,7 @@ pub(super) fn copy_project(tree: &Tree, project: &str, directory: &Path) -> Task
     // Only the root of a workspace can have patches.
     manifest.truncate(manifest.find("[patch.").unwrap_or(manifest.len()));
     for used in tree.crates() {
-        let path = format!("path = \"../../crates/{used}\"");
+        let path = format!("path = \"../../{}\"", used.directory);
         manifest = manifest.replace(&path, "version = \"0.1\"");
     }
     write_file(&to.join("Cargo.toml"), &manifest)

@@ -56,7 +56,7 @@ impl Projects {
             };
             let mut dependencies = block("toml")?.to_owned();
             for used in sources.crates() {
-                let path = format!("path = \"../sqlrep/crates/{used}\"");
+                let path = format!("path = \"../sqlrep/{}\"", used.directory);
                 dependencies = dependencies.replace(&path, "version = \"0.1\"");
             }
             self.add(name, &dependencies)?;

@@ -25,8 +25,8 @@ use syn::{
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for name in tree.crates() {
-        let directory = format!("crates/{name}/src/");
+    for one in tree.crates() {
+        let directory = format!("{}/src/", one.directory);
         let files = tree.rust().filter(|file| file.path.starts_with(&directory));
         match parse(files) {
             Ok(files) => check_crate(&files, &mut problems),

@@ -114,6 +114,6 @@ fn private_uses_are_allowed() {
 #[test]
 fn project_exposes_no_private_dependency() {
     let tree = Tree::read();
-    assert!(tree.crates().contains(&"core"));
+    assert!(tree.crates().iter().any(|one| one.name == "core"));
     assert_eq!(check(&tree), Vec::<String>::new());
 }

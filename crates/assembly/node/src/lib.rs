@@ -36,6 +36,7 @@
 //!
 //! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
+#![allow(clippy::missing_errors_doc, reason = "the crate is internal")]
 
 pub mod check;
 mod cluster;

@@ -22,6 +22,7 @@
 //!
 //! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
+#![allow(clippy::missing_errors_doc, reason = "the crate is internal")]
 
 mod blocking;
 mod clock_steps;

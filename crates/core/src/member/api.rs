@@ -382,8 +382,8 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Rejected`] if this node already has a log, is not one of `members`, or
-    /// has no genesis.
+    /// Returns [`MemberError::Rejected`] if this node already has a log, is not one of `members`,
+    /// or has no genesis.
     pub async fn bootstrap(&self, members: BTreeMap<NodeId, Peer>) -> Result<(), MemberError> {
         self.inner.membership.form(members).await
     }
@@ -418,8 +418,8 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`MemberError::Rejected`] if the id belongs to another directory, if the directory or
-    /// an address is still used by another id, or if the directory is also in use at its old
+    /// Returns [`MemberError::Rejected`] if the id belongs to another directory, if the directory
+    /// or an address is still used by another id, or if the directory is also in use at its old
     /// address. Returns [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the change did
     /// not finish within `wait_max`. A retry resumes the change.
     pub async fn join(

@@ -18,6 +18,7 @@
 //! This crate is internal to sqlrep, and any release may change its interface.
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
+#![allow(clippy::missing_errors_doc, reason = "the crate is internal")]
 #![allow(
     clippy::disallowed_methods,
     reason = "this crate runs next to the application, never in the simulation"

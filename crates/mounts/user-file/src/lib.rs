@@ -11,6 +11,7 @@
 //! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 #![allow(
+    missing_docs,
     clippy::missing_errors_doc,
     clippy::must_use_candidate,
     reason = "the crate is internal to sqlrep, and its errors are those of the file system"

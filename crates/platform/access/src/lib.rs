@@ -22,6 +22,11 @@
 //!
 //! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
+#![allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    reason = "the crate is internal"
+)]
 
 mod certificates;
 #[cfg(feature = "users")]

@@ -17,6 +17,7 @@
 //!
 //! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
+#![allow(clippy::missing_errors_doc, reason = "the crate is internal")]
 
 mod admin;
 mod backup;

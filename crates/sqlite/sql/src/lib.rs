@@ -44,6 +44,7 @@
 //!
 //! Only the names that the manual shows are stable. The rest of this crate is internal to sqlrep.
 #![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "the crate is internal")]
 
 pub mod binding;
 mod budget;

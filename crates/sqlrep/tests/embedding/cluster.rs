@@ -11,8 +11,9 @@ use tokio::task::JoinSet;
 /// Starts a leader that crashes when it is dropped, and two followers.
 async fn three(data: &Path, mode: Mode) -> (sqlrep_node::Node, [Node; 2]) {
     let same_mode = format!("{mode:?}").to_lowercase().parse().unwrap();
-    let leader = sqlrep_node::Node::builder(data.join("a")).mode(same_mode);
-    let leader = leader.start().await.unwrap();
+    let mut options = sqlrep_node::NodeOptions::new(data.join("a"));
+    options.mode = Some(same_mode);
+    let leader = Box::pin(sqlrep_node::Node::start(options)).await.unwrap();
     let follower = async |name| {
         let builder = Node::builder(data.join(name)).mode(mode);
         let node = builder.join([leader.raft_address()]).start().await.unwrap();

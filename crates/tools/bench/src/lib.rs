@@ -21,6 +21,7 @@
 //!
 //! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "the crate is internal")]
 
 /// Appends formatted text to a `String`, which cannot fail.
 macro_rules! put {

@@ -120,8 +120,8 @@ fn unsupported_rqlited_flags_are_rejected() {
     }
 }
 
-/// The export is unencrypted, so this test searches the raw bytes. `crates/protocols/otlp` has a collector
-/// that decodes them.
+/// The export is unencrypted, so this test searches the raw bytes. `crates/protocols/otlp` has a
+/// collector that decodes them.
 #[test]
 fn metrics_are_exported_to_an_opentelemetry_collector() {
     let mut cluster = Cluster::new(1);

@@ -45,7 +45,6 @@ pub struct EventReader {
     columns: usize,
 }
 
-#[allow(clippy::missing_errors_doc, reason = "the type documents the errors")]
 impl EventReader {
     /// Creates a reader that is before the first event of `entry`.
     pub fn open(entry: &EncodedEntry) -> Result<Self, ChangesError> {

@@ -11,7 +11,6 @@ pub struct SchemaEvents {
     follows_rows: Vec<bool>,
 }
 
-#[allow(clippy::missing_errors_doc, reason = "see `EventReader`")]
 impl SchemaEvents {
     /// Finds the schema changes of the transaction to which `reader` has just moved.
     pub fn new(reader: &EventReader) -> Result<Self, ChangesError> {

@@ -10,7 +10,7 @@ use sqlrep_service::monitor::{Activity, ActivityKind, CancelOutcome};
 use sqlrep_service::{
     BatchedWrite, CommitOptions, RunOptions, SessionId, SessionOptions, WriteOptions,
 };
-use sqlrep_sql::{Begin, Request};
+use sqlrep_sql::Begin;
 use std::time::Duration;
 use tokio::time::sleep;
 
