@@ -33,6 +33,14 @@ const LAYOUTS: &[Layout] = &[
     without_cycles("host"),
     CLI,
     BACKUP,
+    without_cycles("backups/ltx"),
+    without_cycles("change-feed/row-diff"),
+    without_cycles("platform/env"),
+    without_cycles("protocols/dqlite"),
+    without_cycles("sqlite/alter"),
+    without_cycles("sqlite/script"),
+    without_cycles("storage/raft-log"),
+    without_cycles("storage/replica"),
 ];
 
 /// Returns the layout of a crate whose modules have no levels.

@@ -48,6 +48,7 @@
 
 #[doc(hidden)]
 pub mod access_check;
+mod applied_state;
 mod cancellation;
 mod cluster;
 mod codec;
@@ -73,10 +74,12 @@ mod rules;
 mod settings;
 mod state;
 mod state_machine;
+mod step;
 mod transport;
 mod worker;
 mod write;
 
+pub use applied_state::{AppliedState, MachineError};
 #[doc(hidden)]
 pub use cancellation::Cancellation;
 #[doc(hidden)]
@@ -113,10 +116,10 @@ pub use sqlrep_env::Retry;
 pub use state::{Catalog, UserRecords};
 pub use state::{Cluster, ClusterMember, IdempotencyKey, InvalidKey, KeyLimits};
 pub use state_machine::{
-    Applied, AppliedState, CheckpointStep, Committed, Epoch, EpochEnd, EpochId, Interrupt,
-    MachineError, Mismatch, NoInterrupt, Sealed, SnapshotKind, SnapshotSink, SnapshotSource,
-    StateMachine, Step,
+    Applied, CheckpointStep, Committed, Epoch, EpochEnd, EpochId, Mismatch, Sealed, SnapshotKind,
+    SnapshotSink, SnapshotSource, StateMachine,
 };
+pub use step::{Interrupt, NoInterrupt, Step};
 pub use transport::{
     FrameReceiver, FrameSender, Lane, Link, MemberCall, Transport, TransportError,
 };

@@ -11,10 +11,12 @@
 //! leader that produced them. In both modes `finish` publishes the new applied state with its
 //! metadata.
 
-use crate::{EntryId, Interactive, KeyTable, LogIndex, NodeId, Retry, Term, WriteError};
+use crate::applied_state::AppliedState;
+use crate::applied_state::MachineError;
+use crate::step::Interrupt;
+use crate::step::Step;
+use crate::{EntryId, Interactive, LogIndex, NodeId, Retry, Term, WriteError};
 use bytes::Bytes;
-use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Identifies a writer epoch: a period during which one process runs requests as the leader without
@@ -28,37 +30,6 @@ pub struct EpochId {
     pub node: NodeId,
     /// The sequence number of the epoch within this process and term.
     pub epoch: u64,
-}
-
-/// The result of running a request on the leader.
-#[derive(Debug)]
-pub enum Step<R> {
-    /// The request is part of the next command. Its reply will come from [`Applied::Replies`]
-    /// (statement mode).
-    Encoded,
-    /// The request was executed and is part of the next command. Its reply is held until that
-    /// command is applied (page mode).
-    Executed {
-        /// The reply for the client.
-        reply: R,
-        /// The encoded reply for retries with the same idempotency key, at most 1 KiB (safety rule
-        /// 29: stored replies).
-        key_reply: Option<Bytes>,
-    },
-    /// The request needs no entry. Its reply may be sent once all previously sealed commands are
-    /// applied *and* a read-index round that started later has confirmed leadership (safety rule
-    /// 25: confirmed replies).
-    Answered(R),
-    /// The request was rejected and will never take effect.
-    Refused(WriteError),
-}
-
-impl<R> Step<R> {
-    /// Whether the request was rejected with [`WriteError::Overloaded`].
-    #[must_use]
-    pub const fn is_overloaded(&self) -> bool {
-        matches!(self, Self::Refused(WriteError::Overloaded))
-    }
 }
 
 /// The reason why an epoch ended on its own.
@@ -173,22 +144,6 @@ pub trait Epoch: Send {
     }
 }
 
-/// Cancels an epoch's running work from another thread, so that an abort does not have to wait for
-/// it.
-pub trait Interrupt: Send + Sync {
-    /// Makes the running call return promptly with a rejection. Later calls are rejected
-    /// immediately.
-    fn interrupt(&self);
-}
-
-/// An [`Interrupt`] that does nothing, for epochs that only buffer or encode requests and so never
-/// block for long.
-pub struct NoInterrupt;
-
-impl Interrupt for NoInterrupt {
-    fn interrupt(&self) {}
-}
-
 /// One command that Raft committed.
 #[derive(Debug)]
 pub struct Committed<'a> {
@@ -225,20 +180,6 @@ pub enum SnapshotKind {
     Newest,
 }
 
-/// Describes the state immediately after a log entry: the entry's id and this crate's metadata at
-/// that point.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AppliedState {
-    /// The last applied entry, or `None` before the first entry.
-    pub id: Option<EntryId>,
-    /// Encoded membership and cluster settings. The state machine treats them as opaque, and stores
-    /// and restores them together with exactly this state (safety rule 5: versioned metadata).
-    pub side: Bytes,
-    /// The idempotency keys, which are also opaque and stored with this state. They are encoded
-    /// only when the state is written or sent.
-    pub keys: KeyTable,
-}
-
 /// The progress of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckpointStep {
@@ -250,37 +191,6 @@ pub enum CheckpointStep {
     },
     /// The checkpoint is complete, and this state is durable.
     Done(AppliedState),
-}
-
-/// A failure local to this node, such as a disk error, memory exhaustion or corruption. It must not
-/// be turned into a reply (safety rule 36: replies and failures).
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("state machine failure on this node: {source}")]
-pub struct MachineError {
-    /// The failure.
-    pub source: Arc<dyn Error + Send + Sync>,
-    /// Whether a retry may succeed.
-    pub retry: Retry,
-    /// Whether the error is fatal. After a failed write or sync, no later write can be trusted and
-    /// the process must stop.
-    pub is_final: bool,
-}
-
-impl MachineError {
-    /// Wraps an error of the state machine's own crate.
-    pub fn new(source: impl Error + Send + Sync + 'static, retry: Retry) -> Self {
-        Self {
-            source: Arc::new(source),
-            retry,
-            is_final: false,
-        }
-    }
-
-    /// Sets whether the error is fatal.
-    #[must_use]
-    pub fn with_final(self, is_final: bool) -> Self {
-        Self { is_final, ..self }
-    }
 }
 
 /// A difference between this node's checksum and the leader's checksum recorded in the log (safety

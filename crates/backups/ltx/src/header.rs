@@ -1,32 +1,16 @@
 //! The 100-byte header of an LTX file, and its validation.
 
-use crate::HEADER_BYTES;
 use crate::checksum::FLAG;
 use crate::error::{LtxError, invalid};
-use std::fmt;
+use crate::txid::Txid;
+
+/// Length of a file's header, in bytes.
+pub const HEADER_BYTES: usize = 100;
 
 const MAGIC: &[u8; 4] = b"LTX1";
 
 /// Header flag that marks a file without a database checksum.
 const UNTRACKED: u32 = 2;
-
-/// A transaction number, starting at 1. It is displayed as 16 hexadecimal digits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Txid(pub u64);
-
-impl Txid {
-    /// Returns the next transaction number.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self(self.0.saturating_add(1))
-    }
-}
-
-impl fmt::Display for Txid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// A database page size: a power of two from 512 to 65536.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -44,18 +44,18 @@ mod error;
 mod header;
 mod index;
 mod merge;
+mod txid;
 
 pub use checksum::{empty_database, page_checksum, with_page};
 pub use decode::Decoder;
 pub use encode::Encoder;
 pub use error::LtxError;
-pub use header::{Header, PageSize, Txid, Wal};
+pub use header::HEADER_BYTES;
+pub use header::{Header, PageSize, Wal};
 pub use index::{Frame, IndexTail, page_index, page_of_frame};
 pub use merge::merge;
 pub use merge::merge_with_reserved;
-
-/// Length of a file's header, in bytes.
-pub const HEADER_BYTES: usize = 100;
+pub use txid::Txid;
 
 /// Length of a file's trailer, in bytes.
 pub const TRAILER_BYTES: usize = 16;

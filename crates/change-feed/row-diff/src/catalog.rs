@@ -1,9 +1,9 @@
 //! The content of `sqlite_schema`.
 
 use crate::cursor::{Cursor, prune, skip_identical, take_lowest};
+use crate::dirty::Dirty;
 use crate::error::{Result, corrupt};
 use crate::file::File;
-use crate::locate::Dirty;
 use crate::node::has_row;
 use crate::record::decode;
 use sqlrep_changes::{SchemaObject, Value};

@@ -1,8 +1,8 @@
 //! Reads the entries of a subtree in key order, and skips what two subtrees have in common.
 
+use crate::dirty::Dirty;
 use crate::error::{Result, corrupt};
 use crate::file::File;
-use crate::locate::Dirty;
 use crate::node::{Node, height};
 use sqlrep_file_format::btree::Cell;
 use std::mem;

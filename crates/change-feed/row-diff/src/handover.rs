@@ -8,8 +8,8 @@ use crate::encoded::Rows;
 use crate::error::Result;
 use crate::layout::Layout;
 use crate::record::decode;
-use crate::rows::Versions;
 use crate::unique::{Collation, Digest, UniqueIndex, digest};
+use crate::versions::Versions;
 use sqlrep_changes::Value;
 
 /// The update that takes a key and the update that gives it up, as indexes into

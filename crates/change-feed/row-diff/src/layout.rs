@@ -7,12 +7,14 @@ use crate::catalog::Catalog;
 use crate::error::{Result, RowDiffError, corrupt};
 use crate::record::decode;
 use crate::tuple::from_sqlite;
-use crate::vectors;
 use rusqlite::{Connection, ErrorCode, Row};
 use sqlrep_changes::{SchemaObject, Table, Value};
 use sqlrep_file_format::record::Encoding;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// The end of the definition that sqlite-vec gives to the tables that hold its blobs.
+const VECTOR_COLUMNS: &str = "\"(rowid PRIMARY KEY,vectors BLOB NOT NULL)";
 
 /// The storage of a column that isn't a VIRTUAL generated column.
 pub(crate) struct Field {
@@ -210,7 +212,7 @@ fn scratch(name: &str, sql: &str, encoding: Encoding) -> rusqlite::Result<Connec
 }
 
 fn parse(table: &SchemaObject, encoding: Encoding) -> rusqlite::Result<Layout> {
-    let (name, holds_vectors) = (&table.name, vectors::is_storage(table));
+    let (name, holds_vectors) = (&table.name, is_storage(table));
     let sqlite = scratch(name, &table.sql, encoding)?;
     let declaration = Declaration::read(&sqlite, name)?;
     let columns = &declaration.columns;
@@ -295,4 +297,15 @@ fn evaluate_defaults(
         }
         Ok(())
     })
+}
+
+/// Returns whether a table has the name and the exact definition of a table of vectors.
+///
+/// This doesn't look for the virtual table, which would require the whole schema of each commit.
+pub(crate) fn is_storage(table: &SchemaObject) -> bool {
+    let has_name = matches!(
+        table.name.as_bytes(),
+        [start @ .., b'0'..=b'9', b'0'..=b'9'] if start.ends_with(b"_vector_chunks")
+    );
+    has_name && table.sql.ends_with(VECTOR_COLUMNS)
 }

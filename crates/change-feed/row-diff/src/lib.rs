@@ -51,6 +51,7 @@ mod catalog;
 mod conversion;
 mod cursor;
 mod differ;
+mod dirty;
 mod encoded;
 mod error;
 mod evidence;
@@ -72,6 +73,7 @@ mod sweep;
 mod tuple;
 mod unique;
 mod vectors;
+mod versions;
 
 pub use differ::{RowDiffer, is_logically_equal};
 pub use encoded::EncodedChanges;

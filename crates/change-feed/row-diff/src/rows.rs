@@ -4,26 +4,16 @@ use crate::conversion::Conversion;
 use crate::cursor::{Cursor, prune, skip_identical, take_lowest};
 use crate::encoded::{Rows, append_key};
 use crate::error::{Result, RowDiffError};
-use crate::file::File;
 use crate::layout::Layout;
-use crate::locate::Dirty;
 use crate::size::{Budget, row_bytes, row_memory, table_bytes};
 use crate::tuple::compare_all;
+use crate::versions::Versions;
 use crate::{oversized, vectors};
 use sqlrep_changes::{RowChange, Table, Value};
 use sqlrep_file_format::btree::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-
-/// The two versions that are compared.
-#[derive(Clone, Copy)]
-pub(crate) struct Versions<'a> {
-    pub(crate) before: &'a File<'a>,
-    pub(crate) after: &'a File<'a>,
-    /// `None` if any page may differ.
-    pub(crate) dirty: Option<&'a Dirty>,
-}
 
 /// Returns the changes of a table, if there are any. `old_root` is `None` for a new table.
 pub(crate) fn diff_table(

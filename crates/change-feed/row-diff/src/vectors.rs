@@ -5,30 +5,16 @@
 
 use crate::error::Result;
 use crate::record::decode_until_blob;
-use crate::rows::Versions;
-use sqlrep_changes::{RowChange, SchemaObject, Value};
+use crate::versions::Versions;
+use sqlrep_changes::{RowChange, Value};
 use sqlrep_file_format::btree::Cell;
 use std::ops::Range;
-
-/// The end of the definition that sqlite-vec gives to the tables that hold its blobs.
-const COLUMNS: &str = "\"(rowid PRIMARY KEY,vectors BLOB NOT NULL)";
 
 /// The index of the column `vectors`.
 const VECTORS: usize = 1;
 
 /// Blobs are compared in blocks of this size, and differences in adjacent blocks form one range.
 const BLOCK_BYTES: usize = 64;
-
-/// Returns whether a table has the name and the exact definition of a table of vectors.
-///
-/// This doesn't look for the virtual table, which would require the whole schema of each commit.
-pub(crate) fn is_storage(table: &SchemaObject) -> bool {
-    let has_name = matches!(
-        table.name.as_bytes(),
-        [start @ .., b'0'..=b'9', b'0'..=b'9'] if start.ends_with(b"_vector_chunks")
-    );
-    has_name && table.sql.ends_with(COLUMNS)
-}
 
 /// Replaces the blobs of a row with partial blobs. An update to another length stays whole.
 pub(crate) fn reduce(row: &mut RowChange) {

@@ -11,14 +11,16 @@
 //! of all nodes can resolve to a single one for a while, so a probe doesn't show that.
 
 use crate::cluster::bootstrap::ProbeResult;
-use crate::cluster::has_host_name;
-use crate::cluster::membership::ADDRESS_BYTES_MAX;
 use crate::peers::NodeInfo;
 use crate::raft::Addresses;
 use crate::{ClusterId, DirectoryId, NodeId, Peer};
 use sqlrep_env::Lock;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use tokio::sync::Notify;
+
+/// Maximum length of an address.
+pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
 
 /// Maximum number of reported addresses waiting to be probed.
 const REPORTED_MAX: usize = 64;
@@ -168,6 +170,14 @@ pub(super) fn is_member(info: &NodeInfo, node: NodeId, known: &Peer, cluster: Cl
     let named = info.cluster.0 != 0 && cluster.0 != 0;
     let itself = known.directory != DirectoryId(0) && info.directory == known.directory;
     info.node == node && itself && (!named || info.cluster == cluster)
+}
+
+/// Returns whether `address` has a host name rather than an IP address. A host name may resolve to
+/// several hosts.
+#[must_use]
+pub fn has_host_name(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //!
 //! The plan is not persisted: the caller supplies it on every start.
 
+use super::address_book::has_host_name;
 use crate::cluster::bootstrap::{
     Decision, ProbeResult, decide, detect_wrong_cluster, directory_mismatch_message,
 };
@@ -26,7 +27,6 @@ use crate::state::Metadata;
 use crate::{MemberError, NodeId, Peer, StateMachine};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -204,14 +204,6 @@ impl BootstrapPlan {
         let own = &self.own.1.raft;
         self.join.iter().all(|address| address == own) && self.expect.unwrap_or(1) == 1
     }
-}
-
-/// Returns whether `address` has a host name rather than an IP address. A host name may resolve to
-/// several hosts.
-#[must_use]
-pub fn has_host_name(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
 /// The state of this node's attempt to bootstrap or join a cluster.

@@ -18,6 +18,7 @@
 //! Invariant 3: the last voter cannot be removed, and no voter is removed unless a majority of the
 //! remaining voters is responding.
 
+use super::address_book::ADDRESS_BYTES_MAX;
 use crate::cluster::Membership;
 use crate::cluster::bootstrap::directory_mismatch_message;
 use crate::cluster::change::POLL_INTERVAL;
@@ -31,9 +32,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
-
-/// Maximum length of an address.
-pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
 
 /// Maximum number of members in a cluster.
 const MEMBERS_MAX: usize = 256;

@@ -47,13 +47,14 @@ mod stalled_disk;
 mod transfer;
 mod upgrade;
 
+pub use address_book::has_host_name;
 pub use diagnostics::OUTDATED_DIRECTORY;
 pub(crate) use force_new_cluster::repeat_hidden_recovery;
 pub use force_new_cluster::{
     force_new_cluster, members_in_metadata, members_in_payload, peer_in_metadata, peer_in_payload,
 };
 pub use genesis::Genesis;
-pub use join::{BootstrapPlan, JoinOutcome, has_host_name};
+pub use join::{BootstrapPlan, JoinOutcome};
 
 use crate::StateMachine;
 use crate::peers::{BootstrapConfig, PeerService, Peers};

@@ -14,9 +14,9 @@
 //! that runs an older release does not probe, in which case the node refuses to start. If no member
 //! can reach the node during the wait, it forms a new cluster, which a later call stops (`rivals`).
 
+use super::address_book::ADDRESS_BYTES_MAX;
 use crate::cluster::Membership;
 use crate::cluster::bootstrap::ProbeResult;
-use crate::cluster::membership::ADDRESS_BYTES_MAX;
 use crate::cluster::probe::probe_all;
 use crate::deadline::after;
 use crate::{MemberError, NodeId, Peer, StateMachine};

@@ -35,6 +35,7 @@ mod error;
 mod expiry;
 #[cfg(feature = "http")]
 pub mod http;
+mod identity;
 #[cfg(feature = "jwt")]
 mod jwt;
 pub mod redact;

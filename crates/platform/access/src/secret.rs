@@ -12,7 +12,7 @@
 //! Invariant: the key derivation never changes. Otherwise nodes of different releases could not
 //! authenticate each other.
 
-use crate::tls::LoadedIdentity;
+use crate::identity::LoadedIdentity;
 use crate::{AccessError, text};
 use argon2::Argon2;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};

@@ -2,11 +2,12 @@
 //! affect established connections.
 
 use crate::expiry::Expiry;
+use crate::identity::LoadedIdentity;
 use crate::trust::CertificateVerifier;
 use crate::watched::Watched;
 use crate::{AccessError, Trust, certificates, secret};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 use sqlrep_env::UnixMillis;
 use std::io;
@@ -37,17 +38,6 @@ pub enum Identity {
     /// A file with a secret shared by all nodes, from which the certificate and the key are
     /// derived. During a rotation, the second line holds the previous secret.
     Secret(PathBuf),
-}
-
-/// An [`Identity`] that has been loaded from its files.
-pub(crate) struct LoadedIdentity {
-    /// The certificate chain, with the leaf certificate first.
-    pub(crate) chain: Vec<CertificateDer<'static>>,
-    pub(crate) key: PrivateKeyDer<'static>,
-    /// A self-signed certificate for each shared secret, or empty if there is no secret. A peer
-    /// proves that it knows a secret by presenting either the key of one of these certificates or a
-    /// certificate signed by that key.
-    pub(crate) secrets: Vec<CertificateDer<'static>>,
 }
 
 impl Identity {

@@ -10,7 +10,7 @@
 //! Each node uses one certificate for both incoming and outgoing connections, so a server
 //! certificate is accepted from a client too.
 
-use crate::tls::LoadedIdentity;
+use crate::identity::LoadedIdentity;
 use crate::{AccessError, certificates};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};

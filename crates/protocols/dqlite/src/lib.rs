@@ -31,6 +31,7 @@
 //! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
 
+mod address_cache;
 mod connection;
 mod databases;
 mod deletion;
@@ -105,7 +106,7 @@ pub struct Dqlite {
     /// The value set by the WEIGHT request, which cluster management tools use to choose leaders.
     weight: AtomicU64,
     /// The last known dqlite address of each member.
-    addresses: members::AddressCache,
+    addresses: address_cache::AddressCache,
     traffic: Arc<MemoryBudget>,
     options: Options,
 }
@@ -126,7 +127,7 @@ impl Dqlite {
             handles: Handles::new(database, admin.clone()),
             admin,
             weight: AtomicU64::new(0),
-            addresses: members::AddressCache::default(),
+            addresses: address_cache::AddressCache::default(),
             traffic: MemoryBudget::new(options.traffic_bytes_max),
             options,
         }

@@ -11,8 +11,6 @@ use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_service::{
     Backup, BackupFormat, BackupOptions, ClientProtocol, FileError, Role, Status,
 };
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// Timeout for querying a member's dqlite address.
@@ -24,32 +22,6 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 /// dqlite's roles for members that don't vote.
 const STAND_BY: u64 = 1;
 const SPARE: u64 = 2;
-
-/// The last known address of each member, used when the member is unreachable.
-#[derive(Debug, Default)]
-pub(crate) struct AddressCache(Mutex<BTreeMap<NodeId, String>>);
-
-impl AddressCache {
-    fn update(&self, status: &Status, node: NodeId, address: Option<&String>) {
-        let mut addresses = self
-            .0
-            .lock()
-            .expect("no code panics while holding this lock");
-        addresses.retain(|node, _| status.members.iter().any(|member| member.id == *node));
-        match address {
-            Some(address) => addresses.insert(node, address.clone()),
-            None => addresses.remove(&node),
-        };
-    }
-
-    fn get(&self, node: NodeId) -> Option<String> {
-        let addresses = self
-            .0
-            .lock()
-            .expect("no code panics while holding this lock");
-        addresses.get(&node).cloned()
-    }
-}
 
 /// The node that serves statements to dqlite clients.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,13 +29,14 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod host;
 mod layout;
 pub mod rebuild;
 mod schema;
 pub mod stale;
 mod syntax;
 
-pub use apply::Host;
+pub use host::Host;
 pub use schema::reload_schema;
 pub use syntax::AlterColumn;
 

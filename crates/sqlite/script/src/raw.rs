@@ -9,7 +9,6 @@
 //! dump is recognized by its opening statements, and lasts until its transaction ends.
 
 use crate::ScriptError;
-use crate::text::newlines;
 use sqlrep_lexer::{tokens, unquote};
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -153,4 +152,8 @@ fn push_cast(literal: &str, into: &mut String) {
         push_hex(text.as_bytes(), into);
     }
     into.push_str("' AS TEXT) ");
+}
+
+pub(crate) fn newlines(text: &str) -> u64 {
+    text.bytes().map(|byte| u64::from(byte == b'\n')).sum()
 }

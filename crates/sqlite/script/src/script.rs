@@ -3,12 +3,17 @@
 //! Only the current statement and one chunk of the file are held in memory. Comments and extra
 //! semicolons between statements are skipped.
 
-use crate::text::{More, Text, newlines};
-use crate::{DEFENSIVE_OFF, RawText, ScriptError};
+use crate::raw::newlines;
+use crate::text::{More, Text};
+use crate::{RawText, ScriptError};
 use sqlrep_lexer::{Boundary, StatementSplitter};
 use std::borrow::Cow;
 use std::io::Read;
 use std::ops::Range;
+
+/// The first line that `.recover` writes. It can be skipped, because [`run`](crate::run()) turns
+/// defensive mode off itself.
+pub const DEFENSIVE_OFF: &str = ".dbconfig defensive off";
 
 /// Maximum length of a statement in bytes, which is SQLite's own limit.
 pub const STATEMENT_BYTES_MAX: usize = 1_000_000_000;

@@ -2,10 +2,6 @@
 
 use crate::script::first_words;
 
-/// The first line that `.recover` writes. It can be skipped, because [`run`](crate::run()) turns
-/// defensive mode off itself.
-pub const DEFENSIVE_OFF: &str = ".dbconfig defensive off";
-
 /// Returns whether a statement has failed with `message` because it clears a missing
 /// `sqlite_sequence`. The `sqlite3` shell includes that DELETE in a dump even if the last
 /// AUTOINCREMENT table was dropped, so that nothing in the dump creates `sqlite_sequence`.

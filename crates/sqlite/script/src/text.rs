@@ -4,6 +4,7 @@
 //! Input that is not text causes an error with its line number. The exception is invalid UTF-8 in
 //! an SQL script, which is marked (see `raw`).
 
+use crate::raw::newlines;
 use crate::source::Source;
 use crate::{ScriptError, raw};
 use encoding_rs::{Decoder, DecoderResult, UTF_8};
@@ -186,10 +187,6 @@ impl<R: Read> Text<R> {
             None => Ok(()),
         }
     }
-}
-
-pub(crate) fn newlines(text: &str) -> u64 {
-    text.bytes().map(|byte| u64::from(byte == b'\n')).sum()
 }
 
 #[cfg(test)]

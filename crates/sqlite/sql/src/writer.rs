@@ -26,6 +26,7 @@ mod memory;
 mod open;
 mod open_transaction;
 mod procedure;
+mod procedure_limits;
 mod replay;
 mod reset;
 mod savepoints;

@@ -4,9 +4,9 @@
 //! directory sync after each, so a crash leaves no gap. If the disk is full, the worker records the
 //! error. It retries periodically and whenever an operation is rejected.
 
-use crate::log::Shared;
 use crate::recover::SegmentFile;
 use crate::segment::{self, DIRECTORY};
+use crate::shared::Shared;
 use crate::{LogError, LogIdentity};
 use sqlrep_disk::{Disk, DiskError, Operation};
 use sqlrep_env::{Turn, Worker};

@@ -47,6 +47,7 @@ mod options;
 mod reader;
 mod recover;
 mod segment;
+mod shared;
 mod stats;
 mod vote;
 mod writer;

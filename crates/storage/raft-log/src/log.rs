@@ -5,107 +5,21 @@ use crate::allocator::Allocator;
 use crate::buffer::{Found, LogBuffer, OnFailure, Read, Rejected};
 use crate::reader::{self, Reader};
 use crate::recover::recover;
+use crate::shared::Closing;
+use crate::shared::Shared;
+use crate::shared::Wakes;
 use crate::writer::Writer;
 use crate::zeroing::ZerosAhead;
 use crate::{LogError, LogIdentity, Options, Stats};
 use sqlrep_core::{Done, Entry, EntryId, LogIndex, LogState, LogStore, StorageError, Vote};
 use sqlrep_disk::Disk;
-use sqlrep_env::{Env, Latency, LatencyCounts, Lock, Wake};
+use sqlrep_env::{Env, Latency, LatencyCounts, Lock};
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 /// Maximum number of reads queued for the reader. Beyond this, a caller reads on its own thread.
 const READS_MAX: usize = 1024;
-
-/// A callback that is called once the log has stopped.
-type Closed = Box<dyn FnOnce() + Send>;
-
-/// The state shared between callers and workers.
-pub(crate) struct Shared {
-    buffer: Lock<LogBuffer>,
-    wakes: OnceLock<Wakes>,
-    closing: Lock<Closing>,
-    /// Latency histogram of batch syncs.
-    pub(crate) syncs: Latency,
-}
-
-/// The shutdown state of the log.
-struct Closing {
-    /// Number of running workers that modify the log's directory: the writer and the segment
-    /// allocator.
-    writing: usize,
-    closed: Option<Closed>,
-}
-
-struct Wakes {
-    writer: Arc<dyn Wake>,
-    files: Arc<dyn Wake>,
-    reader: Arc<dyn Wake>,
-}
-
-impl Shared {
-    pub(crate) fn buffer(&self) -> MutexGuard<'_, LogBuffer> {
-        self.buffer.lock()
-    }
-
-    fn wake(&self, which: impl FnOnce(&Wakes) -> &Arc<dyn Wake>) {
-        if let Some(wakes) = self.wakes.get() {
-            which(wakes).wake();
-        }
-    }
-
-    pub(crate) fn wake_writer(&self) {
-        self.wake(|wakes| &wakes.writer);
-    }
-
-    pub(crate) fn wake_allocator(&self) {
-        self.wake(|wakes| &wakes.files);
-    }
-
-    /// Marks the log as permanently failed. Only the first failure is recorded.
-    pub(crate) fn fail(&self, error: StorageError) {
-        let callback = {
-            let mut buffer = self.buffer();
-            if buffer.failed.is_some() {
-                return;
-            }
-            buffer.failed = Some(error.clone());
-            std::mem::take(&mut buffer.on_failure)
-        };
-        for callback in callback {
-            callback(&error);
-        }
-        self.wake_writer();
-    }
-
-    fn closing(&self) -> MutexGuard<'_, Closing> {
-        self.closing.lock()
-    }
-
-    /// Records that the writer has stopped, and wakes the other workers so that they stop too.
-    pub(crate) fn writer_stopped(&self) {
-        self.wake_allocator();
-        self.wake(|wakes| &wakes.reader);
-        self.stopped();
-    }
-
-    /// Records that a worker that modifies the directory has stopped. Once all such workers have
-    /// stopped, the directory can be reopened.
-    pub(crate) fn stopped(&self) {
-        let closed = {
-            let mut closing = self.closing();
-            closing.writing -= 1;
-            match closing.writing {
-                0 => closing.closed.take(),
-                _ => None,
-            }
-        };
-        if let Some(closed) = closed {
-            closed();
-        }
-    }
-}
 
 /// The durable Raft log of one node. Dropping it stops the workers once the queued operations are
 /// done.

@@ -11,9 +11,9 @@
 
 use crate::buffer::{LogBuffer, Op, OpKind};
 use crate::frame::{Batch, Record, Seed};
-use crate::log::Shared;
 use crate::recover::{End, SegmentFile};
 use crate::segment::HEADER_BYTES;
+use crate::shared::Shared;
 use crate::vote::VoteFile;
 use crate::zeroing::{Space, ZerosAhead};
 use crate::{LogError, LogIdentity};

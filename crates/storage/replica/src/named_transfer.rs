@@ -25,8 +25,7 @@
 //! chunk gets none.
 
 use crate::local_pages::LocalPages;
-use crate::page_sender::PageSender;
-use crate::snapshot::damaged;
+use crate::page_sender::{PageSender, damaged};
 use crate::{ReplicaError, chunk};
 use bytes::{Buf, BufMut, Bytes};
 use sqlrep_core::DatabaseId;

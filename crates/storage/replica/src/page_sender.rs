@@ -3,7 +3,6 @@
 //! Invariant: the pages that a chunk covers don't depend on offers, so a transfer can resume.
 
 use crate::offer::{self, Offered};
-use crate::snapshot::damaged;
 use crate::{ReplicaError, chunk};
 use bytes::{BufMut, Bytes};
 use sqlrep_store::{PageCount, PageNumber, PageSize, Pin};
@@ -121,4 +120,8 @@ fn runs(pin: &Pin, pages: impl Iterator<Item = (PageNumber, bool)>) -> Result<By
         }
     }
     Ok(chunk::seal(out))
+}
+
+pub(crate) fn damaged(what: impl Into<String>) -> ReplicaError {
+    ReplicaError::Snapshot { what: what.into() }
 }

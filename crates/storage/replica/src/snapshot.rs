@@ -13,7 +13,7 @@
 use crate::chunk::{self, Chunk, Header, Run};
 use crate::local_pages::LocalPages;
 use crate::named_transfer::{NamedReceiver, NamedSender};
-use crate::page_sender::PageSender;
+use crate::page_sender::{PageSender, damaged};
 use crate::{ReplicaError, entry_end, position, split_mode_metadata, table};
 use bytes::{Bytes, BytesMut};
 use sqlrep_core::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
@@ -393,10 +393,6 @@ fn active_installer(state: &mut Receiving) -> Result<&mut Installer, ReplicaErro
             "received pages before the header and key table or after the end",
         )),
     }
-}
-
-pub(crate) fn damaged(what: impl Into<String>) -> ReplicaError {
-    ReplicaError::Snapshot { what: what.into() }
 }
 
 impl SnapshotSink for Sink {

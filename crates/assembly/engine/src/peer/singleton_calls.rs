@@ -18,7 +18,7 @@ pub enum SingletonCall {
     Release {
         holder: u64,
     },
-    /// See [`Watch`](sqlrep_pages_wire::singleton::Watch).
+    /// See `sqlrep_pages_wire::singleton::Watch`.
     Watch {
         watcher: Watcher,
         waits: bool,

@@ -1,5 +1,6 @@
 //! Tests of the key tables against a simple model, and of rules 27 to 29 on random histories.
 
+use super::limits::GATEWAY_BYTES_MAX;
 use super::*;
 use crate::state::Item;
 use crate::{NodeId, Term, WriteError};

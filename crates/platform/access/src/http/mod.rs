@@ -3,24 +3,23 @@
 
 mod connect;
 mod proxy;
+mod text;
 
 pub use connect::{Dialer, LinkLocal};
 pub use proxy::Proxies;
+pub use text::basic_authorization;
+pub use text::with_causes;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use hyper::body::{Body, Incoming};
-use hyper::header::{HeaderValue, PROXY_AUTHORIZATION};
+use hyper::header::PROXY_AUTHORIZATION;
 use hyper::rt::Executor;
 use hyper::{Request, Response};
 use hyper_util::client::legacy;
 use hyper_util::rt::TokioExecutor;
-use percent_encoding::percent_decode_str;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
-use url::Url;
 
 /// The reason why a request has no response.
 #[derive(Debug, thiserror::Error)]
@@ -109,28 +108,5 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ScopedExecutor {
                 _ = ended.changed() => {}
             }
         });
-    }
-}
-
-/// Returns the header for Basic authentication with the credentials in `url`, if it has any.
-#[must_use]
-pub fn basic_authorization(url: &Url) -> Option<HeaderValue> {
-    let login = match (url.username(), url.password()) {
-        ("", None) => return None,
-        (user, password) => format!("{user}:{}", password.unwrap_or_default()),
-    };
-    let login = BASE64_STANDARD.encode(percent_decode_str(&login).collect::<Vec<u8>>());
-    let value = HeaderValue::try_from(format!("Basic {login}"));
-    let mut value = value.expect("base64 is valid in a header");
-    value.set_sensitive(true);
-    Some(value)
-}
-
-/// Returns the messages of `error` and of its causes.
-#[must_use]
-pub fn with_causes(error: &dyn Error) -> String {
-    match error.source() {
-        Some(cause) => format!("{error}: {}", with_causes(cause)),
-        None => error.to_string(),
     }
 }

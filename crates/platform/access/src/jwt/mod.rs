@@ -8,13 +8,16 @@
 
 mod claims;
 mod keys;
+mod outcome;
 
+use crate::AccessError;
 use crate::databases::DEFAULT_DATABASE;
 use crate::watched::Watched;
-use crate::{AccessError, Permission};
 use claims::Claims;
 use jsonwebtoken::crypto::{CryptoProvider, rust_crypto};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+pub use outcome::JwtAccess;
+pub use outcome::JwtRejection;
 use ring::digest::{SHA256, digest};
 use sqlrep_env::{Clock, Lock};
 use std::collections::BTreeMap;
@@ -23,67 +26,6 @@ use std::sync::{Arc, MutexGuard};
 
 /// Maximum number of cached tokens. A full cache is emptied.
 const CACHED_TOKENS_MAX: usize = 4096;
-
-/// The access to the database that a valid token grants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum JwtAccess {
-    /// The client may read.
-    ReadOnly,
-    /// The client may read and write.
-    ReadWrite,
-}
-
-impl JwtAccess {
-    /// Returns whether this access includes `permission`. A token never allows administration.
-    #[must_use]
-    pub fn allows(self, permission: Permission) -> bool {
-        permission == Permission::Query
-            || (permission == Permission::Execute && self == Self::ReadWrite)
-    }
-}
-
-/// The reason why a token was rejected. The capitalized messages are libSQL's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum JwtRejection {
-    /// The client sent no token.
-    #[error("Authentication is required but no JWT was specified")]
-    Missing,
-    /// The token is malformed, or none of the keys signed it.
-    #[error("The JWT is invalid")]
-    Invalid,
-    /// The time in the `exp` claim has passed.
-    #[error("The JWT has expired")]
-    Expired,
-    /// The time in the `nbf` claim is in the future.
-    #[error("The JWT is immature (not valid yet)")]
-    Immature,
-    /// The claims don't name this database.
-    #[error(
-        "the JWT grants no access to this database, according to its id, p and sqlrep_databases claims"
-    )]
-    OtherNamespace,
-    /// The token has an `aud` claim, so it was issued for another service.
-    #[error("the JWT has an aud claim, which is not supported")]
-    Audience,
-    /// The token is valid, but doesn't grant the change feed.
-    #[error("the JWT grants no access to the change feed; add the claim \"sqlrep_changes\": true")]
-    NoChanges,
-}
-
-impl JwtRejection {
-    /// Returns libSQL's error code.
-    #[must_use]
-    pub const fn code(self) -> &'static str {
-        match self {
-            Self::Missing => "AUTH_JWT_MISSING",
-            Self::Invalid => "AUTH_JWT_INVALID",
-            Self::Expired => "AUTH_JWT_EXPIRED",
-            Self::Immature => "AUTH_JWT_IMMATURE",
-            Self::OtherNamespace | Self::Audience | Self::NoChanges => "AUTH_FAILED",
-        }
-    }
-}
 
 /// The public keys that verify clients' tokens.
 pub struct JwtKeys {

@@ -19,45 +19,20 @@ mod blank;
 mod delimiter;
 mod dialect;
 mod records;
+mod row;
 
-use crate::{Encoding, ScriptError};
+use crate::ScriptError;
 use blank::Blanks;
 use records::Records;
+pub use row::ROW_BYTES_MAX;
+pub use row::Row;
+pub use row::TableOptions;
+use row::count_used;
 use std::io::Read;
 use std::ops::Range;
 
 /// Maximum number of columns, the same as in SQLite.
 pub const COLUMNS_MAX: usize = 2000;
-
-/// Maximum size of a row in bytes of UTF-8, including quotes.
-pub const ROW_BYTES_MAX: usize = 16 << 20;
-
-/// One row of a table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
-    /// The line on which the row begins, counted from 1.
-    pub line: u64,
-    /// One value per column, except for the missing columns.
-    pub fields: Vec<String>,
-    /// Number of trailing columns that the row lacks. The SQLite shell warns about them and uses
-    /// NULL.
-    pub missing: usize,
-}
-
-/// Options of [`Table::with_options`].
-#[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
-pub struct TableOptions {
-    /// Rows that begin in this many lines at the start of the file are skipped.
-    pub skip_lines: u64,
-    /// The field delimiter. By default, it is a comma, semicolon, tab or `|`, if the file clearly
-    /// uses one of them.
-    pub delimiter: Option<char>,
-    /// Whether `"` is an ordinary character, as in many TSV files.
-    pub no_quotes: bool,
-    /// The encoding of a file without a byte-order mark. The default is UTF-8.
-    pub encoding: Option<Encoding>,
-}
 
 /// A table, read row by row.
 ///
@@ -239,17 +214,6 @@ impl<R: Read> Iterator for Table<R> {
     }
 }
 
-impl Row {
-    fn is_blank(&self) -> bool {
-        self.fields.iter().all(String::is_empty)
-    }
-
-    /// Removes trailing empty fields beyond the first `columns` fields.
-    fn trim_empty_fields(&mut self, columns: usize) {
-        self.fields.truncate(count_used(&self.fields).max(columns));
-    }
-}
-
 /// Returns the number of fields that a row may have. Some programs end every row except the header
 /// with a delimiter. If only some rows are wider, one of their values has an unquoted delimiter,
 /// which has moved the later values into the wrong columns.
@@ -260,12 +224,6 @@ fn find_fields_max(first_row: &Row, later_rows: impl Iterator<Item = Vec<String>
         Some(narrowest) if width > 1 => narrowest.max(width),
         _ => width,
     }
-}
-
-/// Returns the number of fields up to the last one that isn't empty.
-fn count_used(fields: &[String]) -> usize {
-    let last = fields.iter().rposition(|field| !field.is_empty());
-    last.map_or(0, |last| last + 1)
 }
 
 #[cfg(test)]

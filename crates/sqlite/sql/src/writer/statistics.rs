@@ -7,7 +7,7 @@
 //! A connection loads the statistics together with the schema. Gathering them therefore increments
 //! the schema cookie, which SQLite itself doesn't do.
 
-use super::procedure::Limits;
+use super::procedure_limits::Limits;
 use crate::{Rows, Value};
 use rusqlite::{Connection, Result, Statement};
 use sqlrep_alter::reload_schema;

@@ -5,7 +5,6 @@
 //! only entry point registers everything, so it is registered on private in-memory connections.
 //! Functions are evaluated on these connections, and the methods of its modules are taken from one.
 
-use super::sql_error;
 use crate::meter::Meter;
 use rusqlite::types::{FromSql, ToSql, ValueRef};
 use rusqlite::{Connection, Error, Params, Result, Row, ffi, params_from_iter};
@@ -148,4 +147,9 @@ pub(super) fn in_c_locale<T>(act: impl FnOnce() -> T) -> T {
     // SAFETY: the locale is never freed. If it is null, the call changes nothing.
     let _restore = Restore(unsafe { libc::uselocale(ptr::with_exposed_provenance_mut(*address)) });
     act()
+}
+
+/// Creates an SQL error. Its message is replicated state, and must never be reworded.
+pub(super) fn sql_error(message: impl Into<String>) -> Error {
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(message.into()))
 }

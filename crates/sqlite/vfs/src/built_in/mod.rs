@@ -33,8 +33,9 @@ mod vector_query;
 mod vector_search;
 mod vector_tables;
 
+use library::sql_error;
 pub use library::with_bound_value;
-use rusqlite::{Connection, Error, Result, ffi};
+use rusqlite::{Connection, Result};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -120,9 +121,4 @@ pub(crate) fn deviation() -> Option<&'static str> {
     };
     let found = FOUND.get_or_init(|| probe().unwrap_or_else(|error| error.to_string()));
     (found != PROBE_EXPECTED).then_some(found)
-}
-
-/// Creates an SQL error. Its message is replicated state, and must never be reworded.
-fn sql_error(message: impl Into<String>) -> Error {
-    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(message.into()))
 }

@@ -13,6 +13,7 @@ mod tests;
 use super::{library, sql_error};
 use crate::meter::{Charge, read_value};
 use alphabet::Alphabet;
+use python::INVALID_REPETITION;
 use regex_automata::meta::Regex;
 use regex_syntax::hir::Hir;
 use rusqlite::functions::{Context, FunctionFlags};
@@ -53,8 +54,6 @@ const CACHE_BYTES_MAX: usize = 64 << 20;
 /// The patterns of the process. SQLite keeps a pattern only for one execution of a statement, so a
 /// CHECK constraint would otherwise be compiled for every INSERT.
 static CACHE: Cache = Cache::new();
-
-const INVALID_REPETITION: &str = "a repetition (*, +, ? or {}) is invalid";
 
 /// Fragments of the `regex` crate's messages, and the frozen reasons that replace them.
 const REASONS: [(&str, &str); 11] = [

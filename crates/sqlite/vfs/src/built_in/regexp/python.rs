@@ -4,7 +4,7 @@
 //! meaning of any other pattern. Most mistakes are copied, so that the crate's parser reports them.
 //! The translation is part of the execution rules, and must not change.
 
-use super::INVALID_REPETITION;
+pub(super) const INVALID_REPETITION: &str = "a repetition (*, +, ? or {}) is invalid";
 
 /// Returns the translation of `pattern`, or the reason why it is invalid.
 pub(super) fn translate(pattern: &str) -> Result<String, &'static str> {

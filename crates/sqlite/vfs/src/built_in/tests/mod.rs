@@ -4,8 +4,8 @@ mod generated_filters;
 mod search;
 
 use super::*;
-use rusqlite::MAIN_DB;
 use rusqlite::types::Value;
+use rusqlite::{Error, MAIN_DB};
 use xxhash_rust::xxh3::xxh3_64;
 
 fn guarded() -> Connection {
