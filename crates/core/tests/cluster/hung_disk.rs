@@ -143,8 +143,9 @@ async fn only_voter_completes_a_write_after_a_long_pause() {
         sleep(9 * SECOND).await;
         log(&lab, 1).resume();
     };
-    let (first, later, ()) = tokio::join!(write(&lab, 1, "first"), later, resume);
-    first.unwrap();
+    let first = timed(async { write(&lab, 1, "first").await.unwrap() });
+    let (waited, later, ()) = tokio::join!(first, later, resume);
+    assert!(waited >= 9 * SECOND, "the disk stalled for only {waited:?}");
     later.unwrap();
 }
 

@@ -36,11 +36,9 @@ fn move_out(cluster: &Mounted, path: &Path) -> i64 {
 
 /// Each daemon has its own mount namespace, in which its local directory is a new file system.
 #[test]
-#[ignore = "needs FUSE"]
-fn daemons_that_start_together_move_a_shared_file_in_once() {
-    if !is_root() {
-        return;
-    }
+#[ignore = "needs FUSE and root"]
+fn daemons_of_root_that_start_together_move_a_shared_file_in_once() {
+    assert!(is_root(), "only root can create a mount namespace");
     let cluster = Mounted::start(&[]);
     let root = tempfile::tempdir().unwrap();
     let (shared, local) = (root.path().join("shared"), root.path().join("local"));
@@ -143,11 +141,10 @@ fn the_log_says_why_a_file_cannot_be_created_in_the_mount() {
 }
 
 #[test]
-#[ignore = "needs FUSE"]
+#[ignore = "needs FUSE and fusermount3"]
 fn a_helper_mounts_for_the_daemon_and_unmounts_after_it() {
-    if Command::new("fusermount3").arg("-V").output().is_err() {
-        return;
-    }
+    let version = Command::new("fusermount3").arg("-V").output();
+    version.expect("the helper needs fusermount3");
     let cluster = Mounted::start(&[]);
     let root = tempfile::tempdir().unwrap();
     let [path, local, socket] = ["app.db", "local", "socket"].map(|it| root.path().join(it));
