@@ -17,7 +17,10 @@ pub(super) struct Rotation {
 impl Rotation {
     /// Returns whether the caller has to start a snapshot, with a TXID that no older file has.
     pub(super) async fn needs_snapshot(&mut self, store: &dyn Store) -> bool {
-        let (target, now) = (rotation::target(store), Instant::now());
+        let target = rotation::target(store);
+        let now = Instant::now();
+
+        // A new key is checked at once.
         if target != self.target {
             self.next_check = target.is_some().then_some(now);
             self.target = target;
@@ -25,8 +28,14 @@ impl Rotation {
         if self.next_check.is_none_or(|next| now < next) {
             return false;
         }
+
         let found = Box::pin(rotation::has_old_key(store)).await;
-        self.next_check = (!matches!(found, Ok(false))).then(|| now + RETRY_INTERVAL);
+        self.next_check = match found {
+            // The rotation is complete.
+            Ok(false) => None,
+            // The snapshot may fail, or the check has failed.
+            Ok(true) | Err(_) => Some(now + RETRY_INTERVAL),
+        };
         found.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to check the key of the backup");
             false

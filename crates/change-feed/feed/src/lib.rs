@@ -1,4 +1,5 @@
-//! The node's implementation of [`ChangeFeed`](sqlrep_service::ChangeFeed).
+//! The change feed within a node: records the changed rows of each commit, and serves them as a
+//! [`ChangeFeed`](sqlrep_service::ChangeFeed).
 //!
 //! ```text
 //!   apply worker ─► Recorder ─► ChangeLog ─► read ─► consumers

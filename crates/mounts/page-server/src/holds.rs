@@ -71,11 +71,14 @@ impl PendingCommit {
             return rejected(NOT_ACTIVE);
         }
         let header = self.terms.header;
+        // A chained commit's base may have no log entry yet, so only its checksum is compared.
+        let base_index = if self.terms.is_chained {
+            None
+        } else {
+            Some(header.base_index)
+        };
         let commit = PageCommit {
-            base_index: match self.terms.is_chained {
-                true => LogIndex(u64::MAX),
-                false => header.base_index,
-            },
+            base_index,
             base_checksum: Checksum(header.base_checksum),
             count: PageCount(header.size),
         };

@@ -32,8 +32,8 @@ const FIRST_PAGE: PageNumber = PageNumber::new(1).expect("1 is a page number");
 /// The state on which a transaction ran, and the size that it leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageCommit {
-    /// The log index of the state that the transaction has read.
-    pub base_index: LogIndex,
+    /// The log index of the state that the transaction has read, if it has a log entry yet.
+    pub base_index: Option<LogIndex>,
     /// The checksum of that state, on the node that served it.
     pub base_checksum: Checksum,
     /// The size of the database after the transaction.
@@ -138,19 +138,24 @@ impl PageEpoch {
     }
 
     fn check_base(&self, commit: &PageCommit, newest: &Delta) -> Result<(), WriteError> {
-        let PageCommit {
-            base_index: index,
-            base_checksum: theirs,
-            ..
-        } = *commit;
-        match self.config.replica.store().checksum_at(index.0) {
-            Some(ours) if ours != theirs => Err(invalid(format!(
+        let theirs = commit.base_checksum;
+
+        // Another checksum at the same index means that the transaction read a damaged database.
+        if let Some(index) = commit.base_index
+            && let Some(ours) = self.config.replica.store().checksum_at(index.0)
+            && ours != theirs
+        {
+            return Err(invalid(format!(
                 "it ran on a database with the checksum {theirs} at log index {index}, where the \
                  leader has {ours}"
-            ))),
-            _ if newest.post != theirs => Err(WriteError::Conflict),
-            _ => Ok(()),
+            )));
         }
+
+        // Any other difference means that another commit came first.
+        if newest.post != theirs {
+            return Err(WriteError::Conflict);
+        }
+        Ok(())
     }
 
     fn check_size(

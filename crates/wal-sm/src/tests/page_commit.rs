@@ -32,7 +32,7 @@ impl Cluster {
 
     pub(super) fn header(&self, change: &Change) -> PageCommit {
         PageCommit {
-            base_index: LogIndex(self.follower.applied() as u64),
+            base_index: Some(LogIndex(self.follower.applied() as u64)),
             base_checksum: Checksum(self.follower.checksum()),
             count: PageCount(change.size),
         }
