@@ -1,9 +1,11 @@
 //! What a command knows from its machine: environment variables, and the backup and credentials
 //! that `sqlrep init` has set up.
 
+use super::environment_file;
 use super::key::read_key;
 use sqlrep_access::read_text;
 use sqlrep_backup::{BackupError, BackupKey, Destination};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The variables of the systemd service.
@@ -20,21 +22,18 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Returns a function that looks up the node's environment variables.
+/// Returns a function that looks up the node's environment variables. A service has only those of
+/// its file, and none from the shell of this command.
 pub(crate) fn node_variables(is_service: bool) -> Result<impl Fn(&str) -> Option<String>, String> {
     let path = Path::new(SERVICE_VARIABLES);
     let file = match is_service && path.exists() {
-        true => read(path)?,
-        false => String::new(),
+        true => environment_file::parse(&read(path)?)
+            .map_err(|why| format!("invalid {SERVICE_VARIABLES}: {why}"))?,
+        false => BTreeMap::new(),
     };
-    Ok(move |name: &str| {
-        let value = file
-            .lines()
-            .rev()
-            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
-        value
-            .map(|it| it.trim_matches(['"', '\'']).to_owned())
-            .or_else(|| variable(name))
+    Ok(move |name: &str| match is_service {
+        true => file.get(name).filter(|value| !value.is_empty()).cloned(),
+        false => variable(name),
     })
 }
 
@@ -54,7 +53,9 @@ pub(super) fn backup(
     let config: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         missing(format!("invalid {}: {}", path.display(), error.message()))
     })?;
-    let variables = node_variables(is_service).map_err(missing)?;
+    let of_node = node_variables(is_service).map_err(missing)?;
+    // This command reads the backup itself, so the operator's credentials serve too.
+    let variables = |name: &str| of_node(name).or_else(|| variable(name));
     // As in the node, a variable overrides the file.
     let setting =
         |variable, key| variables(variable).or_else(|| Some(config.get(key)?.as_str()?.to_owned()));

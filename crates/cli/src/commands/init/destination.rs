@@ -13,6 +13,9 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
+/// The home of the service's user, in which the node looks for `.aws` and `.ssh`.
+const SERVICE_HOME: &str = "/var/lib/sqlrep";
+
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Validates a URL, or makes a path absolute.
@@ -37,7 +40,9 @@ pub(super) fn check(
         (_, Some(url)) => url,
         _ => return Ok(()),
     };
-    let lookup = node_variables(is_service)?;
+    let of_node = node_variables(is_service)?;
+    let home = |name: &str| (is_service && name == "HOME").then(|| SERVICE_HOME.to_owned());
+    let lookup = |name: &str| of_node(name).or_else(|| home(name));
     let is_join = matches!(first, FirstStart::Join(_));
     let inspect = async {
         let key = key.map(|key| BackupKey::parse(key, "")).transpose()?;
@@ -77,7 +82,8 @@ pub(super) fn check(
 
 /// Returns what the backup at `url` needs each of the identities in `keys` for.
 pub(super) fn key_uses(url: &str, keys: &str, is_service: bool) -> Result<Vec<KeyUse>, String> {
-    let lookup = node_variables(is_service)?;
+    let of_node = node_variables(is_service)?;
+    let lookup = |name: &str| of_node(name).or_else(|| variable(name));
     let uses = runtime()?.block_on(async {
         let key = BackupKey::parse(keys, "")?;
         let store = Destination::parse(url, &lookup)?
