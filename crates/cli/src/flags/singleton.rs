@@ -39,9 +39,9 @@ pub(crate) struct SingletonOptions {
     /// The Unix socket at which a singleton's supervisor responds to `sqlrep health`
     #[arg(long, env = crate::flags::singleton::SOCKET_VARIABLE, value_name = "PATH")]
     pub(crate) health_socket: Option<PathBuf>,
-    /// Another signal that stops the singleton, besides TERM, INT, QUIT and, without a terminal,
+    /// Another signal that stops the program, besides TERM, INT, QUIT and, without a terminal,
     /// WINCH
-    #[arg(long, value_name = "SIGNAL", value_parser = parse_signal, requires = "singleton")]
+    #[arg(long, value_name = "SIGNAL", value_parser = parse_signal)]
     pub(crate) stop_signal: Option<Signal>,
 }
 

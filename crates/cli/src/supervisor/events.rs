@@ -1,10 +1,13 @@
 //! The events that concern a program from outside: signals, and the failure of its database.
 
+use super::Ending;
+use super::deadline::Deadline;
 use super::program::Program;
 use super::signal::listen_unless_ignored;
 use crate::flags::singleton::SIGNALS;
 use futures_util::future::{FutureExt, LocalBoxFuture, select_all};
 use rustix::process::Signal;
+use sqlrep_env::Env;
 use std::fs::File;
 use std::io;
 use std::pin::pin;
@@ -14,6 +17,16 @@ use tokio::time::{Instant, sleep_until};
 
 /// Time that the program has to exit once its database can no longer be served.
 const FAILED_GRACE: Duration = Duration::from_secs(10);
+
+/// Time that the rest of the process group has to exit after a program that ended by itself.
+const GROUP_GRACE: Duration = Duration::from_millis(500);
+
+/// The same time after a requested stop, which ends a start script before the real program.
+const STOP_GRACE: Duration = Duration::from_secs(30);
+
+pub(super) fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
+}
 
 /// Receives the signals of this process from its creation on.
 pub(super) struct Signals {
@@ -26,7 +39,7 @@ impl Signals {
     pub(super) fn new(mut stops: Vec<Signal>, named: Option<Signal>) -> io::Result<Self> {
         stops.extend(named);
         // Apache stops at SIGWINCH, which a terminal also sends when it is resized.
-        let is_resize = named != Some(Signal::WINCH) && File::open("/dev/tty").is_ok();
+        let is_resize = named != Some(Signal::WINCH) && has_terminal();
         let mut streams = Vec::new();
         for &(_, signal) in SIGNALS {
             if signal != Signal::WINCH || !is_resize {
@@ -101,6 +114,23 @@ impl<'a> Events<'a> {
             }
         }
         None
+    }
+
+    /// Waits for a program that leads a process group, and then stops the rest of that group.
+    pub(super) async fn wait_for_group(&mut self, program: &Program) -> io::Result<Ending> {
+        let ending = self.pass_on(program, program.wait()).await;
+        let has_ended_at = |stop: Signal| ending.shell_code() == 128 + stop.as_raw();
+        let (signal, grace) = match self.stop {
+            // The signal has ended a script instead of reaching its program. SIGINT is an
+            // exception, because a shell's background jobs ignore it.
+            Some(stop) if has_ended_at(stop) && stop != Signal::INT => (stop, STOP_GRACE),
+            Some(_) => (Signal::TERM, STOP_GRACE),
+            None => (Signal::TERM, GROUP_GRACE),
+        };
+        let kill_at = Deadline::now(Env::real().clock).after(grace);
+        self.pass_on(program, program.stop_group(signal, kill_at))
+            .await?;
+        Ok(ending)
     }
 
     /// Passes signals on to the program until `work` is done.

@@ -5,6 +5,7 @@
 //! health checks, so that their load can't delay a renewal or a deadline.
 
 mod deadline;
+mod ending;
 mod events;
 mod forward;
 mod health;
@@ -16,6 +17,7 @@ mod signal;
 mod singleton;
 mod subject;
 
+pub(crate) use ending::Ending;
 pub(crate) use lease::Lease;
 pub(crate) use program::check_program;
 pub(crate) use reporter::Reporter;
@@ -24,7 +26,7 @@ use crate::flags::singleton::SingletonOptions;
 use events::{Events, Signals};
 use program::Program;
 use reaper::Reaper;
-use rustix::process::Signal;
+use rustix::process::{Signal, getpid, set_child_subreaper};
 use singleton::Singleton;
 use std::future::pending;
 pub(crate) use subject::{Outcome, Subject};
@@ -41,10 +43,11 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// With a lease, the program runs only while this process has that lease.
     pub(crate) fn new(lease: Option<Lease>, options: &SingletonOptions) -> Outcome<Self> {
-        let mut stops = vec![Signal::INT, Signal::TERM];
-        if lease.is_some() {
-            // The stop signals of nginx, PHP-FPM and Apache. A standby has no program to obey them.
-            stops.extend([Signal::QUIT, Signal::WINCH]);
+        // nginx and PHP-FPM stop at SIGQUIT, and Apache at SIGWINCH.
+        let stops = vec![Signal::INT, Signal::TERM, Signal::QUIT, Signal::WINCH];
+        // A process group isn't empty until its orphans are reaped, which not every init does.
+        if let Err(error) = set_child_subreaper(Some(getpid())) {
+            tracing::warn!(%error, "failed to adopt the program's orphans");
         }
         let runtime = Builder::new_current_thread().enable_all().build()?;
         Ok(Self {
@@ -70,18 +73,36 @@ impl Supervisor {
     /// Runs until the program exits or a signal arrives.
     pub(crate) fn run(mut self, subject: &dyn Subject) -> Outcome {
         let mut events = Events::new(&mut self.signals, subject.failure());
-        let code = self.runtime.block_on(self.reaper.during(async {
-            if let Some(singleton) = &self.singleton {
-                return Box::pin(singleton.run(subject, &self.reaper, &mut events)).await;
+        let reaper = &self.reaper;
+        let ending = self.runtime.block_on(reaper.during(async {
+            match &self.singleton {
+                Some(singleton) => Box::pin(singleton.run(subject, reaper, &mut events)).await,
+                None => run_once(subject, reaper, &mut events).await,
             }
-            let start = |command| Program::start(command, &self.reaper);
-            let program = subject.command(None).map(start).transpose()?;
-            subject.on_started();
-            Ok(match program {
-                Some(program) => events.pass_on(&program, program.exit_code()).await,
-                None => events.unless_stopped(pending()).await.unwrap_or(0),
-            })
         }))??;
-        Ok(if events.has_failed() { 1 } else { code })
+        if events.has_failed() {
+            return Ok(Ending::FAILURE);
+        }
+        Ok(ending)
     }
+}
+
+/// Runs a subject that has no lease.
+async fn run_once(subject: &dyn Subject, reaper: &Reaper, events: &mut Events<'_>) -> Outcome {
+    let Some(command) = subject.command(None) else {
+        subject.on_started();
+        events.unless_stopped(pending::<()>()).await;
+        return Ok(Ending::SUCCESS);
+    };
+
+    // Only the foreground group can read from a terminal, which signals that whole group itself.
+    if events::has_terminal() {
+        let program = Program::start(command, reaper)?;
+        subject.on_started();
+        return Ok(events.pass_on(&program, program.wait()).await);
+    }
+
+    let program = Program::start_in_group(command, reaper)?;
+    subject.on_started();
+    Ok(events.wait_for_group(&program).await?)
 }

@@ -1,5 +1,6 @@
-//! The supervised process, and the process group of a singleton.
+//! The supervised process, and its process group.
 
+use super::Ending;
 use super::deadline::Deadline;
 use super::reaper::Reaper;
 use rustix::fs::{Access, access};
@@ -7,7 +8,7 @@ use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitStatus, kill_process, kill_process_group, test_kill_process_group,
 };
-use sqlrep_extension::direct::{kill_group_on_close, kill_with_parent};
+use sqlrep_extension::direct::{inherit_sigpipe, kill_group_on_close, kill_with_parent};
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
@@ -49,6 +50,7 @@ pub(super) struct Program {
 impl Program {
     pub(super) fn start(mut command: Command, reaper: &Reaper) -> Result<Self, String> {
         let name = command.get_program().display().to_string();
+        inherit_sigpipe(&mut command);
         let child = command.spawn();
         let id = Pid::from_child(&child.map_err(|error| format!("failed to run {name}: {error}"))?);
         let (status, group) = (reaper.watch(id), None);
@@ -72,16 +74,14 @@ impl Program {
         self.status.borrow().is_some()
     }
 
-    /// Waits for the program, and returns its status as a shell would.
-    pub(super) async fn exit_code(&self) -> i32 {
+    pub(super) async fn wait(&self) -> Ending {
         let mut status = self.status.clone();
         let status = status
             .wait_for(Option::is_some)
             .await
             .ok()
             .and_then(|it| *it);
-        let status = status.expect("the reaper outlives the program");
-        (status.exit_status()).unwrap_or_else(|| 128 + status.terminating_signal().unwrap_or(0))
+        Ending::of(status.expect("the reaper outlives the program"))
     }
 
     /// Signals only the program if possible, because it decides how its workers stop.

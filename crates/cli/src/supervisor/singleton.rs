@@ -6,22 +6,15 @@ use super::health::{self, Phase};
 use super::program::Program;
 use super::reaper::Reaper;
 use super::signal::listen_unless_ignored;
-use super::{Lease, Outcome, Subject};
+use super::{Ending, Lease, Outcome, Subject};
 use crate::flags::singleton::{Forward, SingletonOptions};
-use rustix::process::{Signal, getpid, set_child_subreaper};
+use rustix::process::Signal;
 use sqlrep_extension::direct::DescriptorLimits;
 use sqlrep_pages_wire::singleton::GENERATION_VARIABLE;
 use std::net::SocketAddr;
-use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// Time that the rest of the process group has to exit after a program that ended by itself.
-const GROUP_GRACE: Duration = Duration::from_millis(500);
-
-/// The same time after a requested stop, which ends a start script before the real program.
-const STOP_GRACE: Duration = Duration::from_secs(30);
 
 pub(super) struct Singleton {
     pub(super) lease: Lease,
@@ -49,10 +42,6 @@ impl Singleton {
             })?;
             network.spawn(health::serve(listener, phase.subscribe(), lease.view()));
         }
-        // A process group isn't empty until its orphans are reaped, which not every init does.
-        if let Err(error) = set_child_subreaper(Some(getpid())) {
-            tracing::warn!(%error, "failed to adopt the program's orphans");
-        }
         let limits = DescriptorLimits::current()?;
         sqlrep_disk::descriptors::raise_limit();
         Ok(Self {
@@ -75,9 +64,9 @@ impl Singleton {
         let start = |it| Forwarder::start(it, self.lease.view(), self.network.handle());
         let forwarder = self.forward.as_ref().map(start).transpose()?;
         let Some(address) = events.unless_stopped(self.register()).await.transpose()? else {
-            return Ok(0);
+            return Ok(Ending::SUCCESS);
         };
-        let code = self.take_turns(subject, address, reaper, events).await;
+        let ending = self.take_turns(subject, address, reaper, events).await;
         self.phase.send_replace(Phase::Stopping);
         self.lease.release().await;
         // After a crash, the restart is more urgent. Another signal also ends the wait.
@@ -89,7 +78,7 @@ impl Singleton {
                 never = self.lease.follow() => match never {},
             }
         }
-        code
+        ending
     }
 
     /// Sets the program's address for other machines, and returns that for this one.
@@ -123,33 +112,18 @@ impl Singleton {
             let loss = tokio::select! {
                 biased;
                 loss = self.lease.keep(grant) => loss,
-                code = self.wait_for_group(&program, events) => return code,
+                ending = events.wait_for_group(&program) => return Ok(ending?),
             };
             self.phase.send_replace(Phase::Idle);
             program.stop_group(Signal::TERM, loss.kill_at).await?;
             tracing::warn!("stopped the program, because {}", loss.why);
             // A killed program remains until its requests to FUSE have failed.
-            let code = program.exit_code().await;
+            let ending = program.wait().await;
             subject.on_stopped();
             if events.stop.is_some() {
-                return Ok(code);
+                return Ok(ending);
             }
         }
-        Ok(0)
-    }
-
-    /// Waits for the program, and then stops the rest of its process group.
-    async fn wait_for_group(&self, program: &Program, events: &mut Events<'_>) -> Outcome {
-        let code = events.pass_on(program, program.exit_code()).await;
-        let (signal, grace) = match events.stop {
-            // The signal has ended a script instead of reaching its program. SIGINT is an
-            // exception, because a shell's background jobs ignore it.
-            Some(stop) if code == 128 + stop.as_raw() && stop != Signal::INT => (stop, STOP_GRACE),
-            Some(_) => (Signal::TERM, STOP_GRACE),
-            None => (Signal::TERM, GROUP_GRACE),
-        };
-        let stopped = program.stop_group(signal, self.lease.now().after(grace));
-        events.pass_on(program, stopped).await?;
-        Ok(code)
+        Ok(Ending::SUCCESS)
     }
 }

@@ -1,12 +1,13 @@
 //! What a command gives its supervisor, and what it gets back.
 
+use super::Ending;
 use futures_util::future::LocalBoxFuture;
 use std::error::Error;
 use std::future::pending;
 use std::process::Command;
 
-/// The exit code of the process, or the error to print.
-pub(crate) type Outcome<T = i32> = Result<T, Box<dyn Error>>;
+/// How the process is to end, or the error to print.
+pub(crate) type Outcome<T = Ending> = Result<T, Box<dyn Error>>;
 
 /// What a supervisor runs.
 pub(crate) trait Subject {

@@ -344,7 +344,7 @@ fn a_copy_with_the_size_from_stat_is_complete_or_fails() {
 fn the_command_gets_signals_and_decides_the_exit_code() {
     let cluster = Mounted::start(&[]);
     assert_eq!(run_under_mount(&cluster, 0, "exit 42").code, Some(42));
-    assert_eq!(run_under_mount(&cluster, 0, "kill -9 $$").code, Some(137));
+    assert_eq!(run_under_mount(&cluster, 0, "kill -9 $$").code, None);
     let wait = "while :; do sleep 0.1; done";
     let signaled = format!("trap 'exit 9' HUP; kill -HUP $PPID; {wait}");
     // The tests may run under `nohup`.

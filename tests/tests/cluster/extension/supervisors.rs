@@ -1,6 +1,7 @@
 //! A singleton's supervisor as a container's first process: signals, forwarding and health checks.
 #![cfg(target_os = "linux")]
 
+use super::mounted::Mounted;
 use super::singletons::{Supervisor, send, singleton, wait_for_end};
 use super::{directory, named};
 use crate::harness::cluster::Cluster;
@@ -11,6 +12,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -79,16 +81,19 @@ impl Machine {
     }
 }
 
+/// Returns the exit code, or the negated number of the signal that has ended the supervisor.
 fn exit_code(supervisor: &mut Supervisor) -> Option<i32> {
-    until("it exits", || supervisor.process.try_wait().unwrap()).code()
+    let status = until("it exits", || supervisor.process.try_wait().unwrap());
+    assert!(!status.core_dumped());
+    status.code().or(status.signal().map(|signal| -signal))
 }
 
 #[test]
 fn a_stop_signal_ends_a_standby_and_reaches_a_program_behind_a_script() {
     let machine = Machine::start();
     for (signal, name, code) in [
-        (Signal::TERM, "SIGTERM", 143),
-        (Signal::HUP, "SIGHUP", 129),
+        (Signal::TERM, "SIGTERM", -15),
+        (Signal::HUP, "SIGHUP", -1),
         (Signal::WINCH, "SIGWINCH", 7),
     ] {
         let words = ["--stop-signal", name, "sh", "-c", SCRIPT, WORKER];
@@ -114,6 +119,58 @@ fn a_stop_signal_ends_a_standby_and_reaches_a_program_behind_a_script() {
         send(worker, Signal::USR1);
         active.wait_for("finished");
         assert_eq!(exit_code(&mut active), Some(code));
+    }
+}
+
+#[test]
+fn a_stop_signal_reaches_a_program_behind_a_script_without_a_singleton() {
+    let cluster = Mounted::start(&[]);
+    let marker = cluster.marker(0);
+    let application = tempfile::tempdir().unwrap();
+    let path = application.path().join(marker.file_name().unwrap());
+    // The tests may have a terminal.
+    let mut command = clean_command("setsid");
+    command.args(["env", "--default-signal", binary()]);
+    command.args(["run", "--stop-signal=HUP", "--marker-dir"]);
+    command.arg(marker.parent().unwrap());
+    command.args(["sh", "-c", SCRIPT, WORKER]);
+    command.env("SQLREP_MARKERS", &path);
+    let mut supervisor = Supervisor::spawn(command, path.with_extension("log"));
+    let [worker, _] = supervisor.processes();
+
+    supervisor.process.signal(Signal::HUP).unwrap();
+    assert_eq!(supervisor.wait_for("stopping at "), "SIGHUP");
+    send(worker, Signal::USR1);
+    supervisor.wait_for("finished");
+    assert_eq!(exit_code(&mut supervisor), Some(-1));
+}
+
+#[test]
+fn a_supervisor_ends_by_the_signal_that_has_ended_its_program() {
+    let machine = Machine::start();
+    for (script, code) in [
+        ("kill -KILL $$", -9),
+        ("ulimit -c 0; kill -SEGV $$", -11),
+        ("kill -PIPE $$", -13),
+        ("exit 137", 137),
+    ] {
+        let mut supervisor = machine.supervise("a", &["sh", "-c", script]);
+        assert_eq!(exit_code(&mut supervisor), Some(code), "{script}");
+    }
+}
+
+#[test]
+fn a_program_ignores_sigpipe_only_if_sqlrep_was_started_that_way() {
+    let machine = Machine::start();
+    let supervised = singleton(&machine.mount);
+    for words in [Vec::from_iter(supervised.get_args()), vec!["run".as_ref()]] {
+        for (action, out) in [("ignore", "survived\n"), ("default", "")] {
+            let mut command = clean_command("env");
+            command.args([&format!("--{action}-signal=PIPE"), binary()]);
+            command.args(&words);
+            command.args(["sh", "-c", "kill -PIPE $$; echo survived"]);
+            assert_eq!(run(command, "").out, out, "{words:?}");
+        }
     }
 }
 
@@ -198,7 +255,7 @@ fn clients_and_health_checks_follow_the_active_instance() {
     for stream in held {
         assert_eq!(&responder(stream), back_b);
     }
-    assert_eq!(exit_code(&mut first), Some(143));
+    assert_eq!(exit_code(&mut first), Some(-15));
     assert!(!passes("a", &["--live"]));
 
     let third = machine.supervise("a", &["true"]);

@@ -87,16 +87,16 @@ pub(crate) fn run(arguments: &RunArguments) -> Exit {
     #[cfg(target_os = "linux")]
     if arguments.singleton.is_some() || arguments.marker_dir.is_some() {
         match supervise(&preloaded) {
-            Ok(code) => {
-                crate::output::logging::flush_before_exit();
-                std::process::exit(code)
-            }
+            Ok(ending) => ending.exit(),
             Err(error) => terminal::error(error),
         }
         return Exit::Failed;
     }
-    let (program, error) = (&arguments.command[0], preloaded.build().exec());
-    let program = program.to_string_lossy();
+    let mut command = preloaded.build();
+    #[cfg(target_os = "linux")]
+    sqlrep_extension::direct::inherit_sigpipe(&mut command);
+    let error = command.exec();
+    let program = arguments.command[0].to_string_lossy();
     let advice = match error.kind() == io::ErrorKind::NotFound && program.contains([' ', '=']) {
         true => "; write the command without quotes, and variables before sqlrep",
         false => "",

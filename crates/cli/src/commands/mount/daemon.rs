@@ -1,7 +1,7 @@
 //! Keeps the file systems mounted for as long as their command runs, or until a signal arrives.
 
 use super::arguments::MountArguments;
-use crate::supervisor::{Lease, Outcome, Reporter, Subject, Supervisor, check_program};
+use crate::supervisor::{Ending, Lease, Outcome, Reporter, Subject, Supervisor, check_program};
 use futures_util::future::LocalBoxFuture;
 use sqlrep_fuse::{Mount, MountOptions};
 use std::path::PathBuf;
@@ -64,16 +64,16 @@ pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome
     let is_moving_in = |at: usize| pairs[at][1].symlink_metadata().is_ok_and(|it| it.is_file());
     match supervisor.wait_for_node(is_moving_in)? {
         true => start()?.run(supervisor),
-        false => Ok(0),
+        false => Ok(Ending::SUCCESS),
     }
 }
 
 impl Daemon<'_> {
     fn run(&self, supervisor: Supervisor) -> Outcome {
-        let code = supervisor.run(self)?;
+        let ending = supervisor.run(self)?;
         // A mount can kill the program before the next check.
         let has_failed = self.mounts.iter().any(Mount::is_disabled);
-        Ok(if has_failed { 1 } else { code })
+        Ok(if has_failed { Ending::FAILURE } else { ending })
     }
 
     /// Returns when the application must not continue with one of its files.

@@ -51,19 +51,13 @@ pub(crate) fn run(arguments: &MountArguments) -> Exit {
         return Exit::Usage;
     }
     #[cfg(target_os = "linux")]
-    let code = daemon::run(arguments, &pairs);
-    #[cfg(not(target_os = "linux"))]
-    let code = Err("sqlrep mount requires Linux; use the library that `sqlrep library` prints");
-    match code {
-        Ok(code) => {
-            logging::flush_before_exit();
-            std::process::exit(code)
-        }
-        Err(error) => {
-            terminal::error(error);
-            Exit::Failed
-        }
+    match daemon::run(arguments, &pairs) {
+        Ok(ending) => ending.exit(),
+        Err(error) => terminal::error(error),
     }
+    #[cfg(not(target_os = "linux"))]
+    terminal::error("sqlrep mount requires Linux; use the library that `sqlrep library` prints");
+    Exit::Failed
 }
 
 /// Fails unless the files have different names, which identify them in a local directory.

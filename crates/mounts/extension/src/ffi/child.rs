@@ -35,7 +35,7 @@ unsafe extern "C" {
     fn setrlimit(resource: c_int, limits: *const [Limit; 2]) -> c_int;
 }
 
-fn check(result: c_int) -> io::Result<()> {
+pub(super) fn check(result: c_int) -> io::Result<()> {
     match result {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),
@@ -60,7 +60,7 @@ pub fn kill_group_on_close(group: i32) -> io::Result<[OwnedFd; 2]> {
 }
 
 /// Calls `prctl` with one argument. The kernel requires the unused ones to be zero.
-fn control(operation: c_int, argument: c_ulong) -> c_int {
+pub(super) fn control(operation: c_int, argument: c_ulong) -> c_int {
     const UNUSED: c_ulong = 0;
     // SAFETY: The operations of this module take integers, and access no memory.
     unsafe { prctl(operation, argument, UNUSED, UNUSED, UNUSED) }

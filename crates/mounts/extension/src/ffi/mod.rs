@@ -34,6 +34,8 @@ pub(crate) mod os;
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
 mod preload;
 pub(crate) mod shared;
+#[cfg(all(not(shared_library), target_os = "linux"))]
+pub(crate) mod signals;
 mod transaction_end;
 mod types;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]

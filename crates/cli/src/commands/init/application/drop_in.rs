@@ -3,6 +3,7 @@
 use super::choices::{Application, Layout, file_name};
 use super::unit::{CommandLine, DROP_IN, Unit};
 use crate::commands::init::systemd::{self, quote};
+use crate::flags::singleton::SIGNALS;
 use rustix::process::Signal;
 
 const HELPER_SOCKET: &str = "/run/sqlrep-fuse.socket";
@@ -11,7 +12,7 @@ const HELPER_UNITS: [&str; 2] = ["sqlrep-fuse.socket", "sqlrep-fuse@.service"];
 const HEADING: &str = "# Written by `sqlrep init --service`. Repeat that command after a change of the \
                        unit's commands.\n# `sqlrep init move-out` removes this file.";
 
-/// The signals at which a singleton stops anyway.
+/// The signals at which a supervisor stops anyway.
 const USUAL_STOPS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::WINCH];
 
 fn name_of(service: &str) -> String {
@@ -100,7 +101,7 @@ impl DropIn<'_> {
         }
         let stop = unit.stop_signal()?;
         let mut wrapper = application.wrapper(layout, Some(HELPER_SOCKET));
-        if application.singleton && !USUAL_STOPS.contains(&stop) {
+        if !USUAL_STOPS.contains(&stop) {
             wrapper.push(format!("--stop-signal={}", stop.as_raw()));
         }
         lines.push("ExecStart=".to_owned());
@@ -110,9 +111,11 @@ impl DropIn<'_> {
         if unit.enabled("SyslogIdentifier").is_none() {
             lines.push(format!("SyslogIdentifier={}", file_name(&start.program)));
         }
+        let names = SIGNALS.iter().filter(|(_, signal)| *signal == stop);
+        let name: String = names.map(|(name, _)| format!(" SIG{name}")).collect();
         lines.push(format!(
-            "# sqlrep passes the stop signal on, and reports it as a shell would.\n\
-             KillMode=mixed\nSuccessExitStatus={}",
+            "# sqlrep passes the stop signal on. A start script may report it as an exit code.\n\
+             KillMode=mixed\nSuccessExitStatus={}{name}",
             128 + stop.as_raw()
         ));
         if unit.enabled("Restart").is_none() {
@@ -186,7 +189,7 @@ mod tests {
             "Environment=\"SQLREP_MARKERS=/srv/my notes/100%%.db\"\n",
             "ExecStart=\nExecStart=/usr/bin/sqlrep run --marker-dir=/local/markers \
              --singleton=notes --forward=4080:8000 --stop-signal=1 -- /opt/notes serve\n",
-            "SuccessExitStatus=129\n",
+            "SuccessExitStatus=129 SIGHUP\n",
             "SyslogIdentifier=notes\n",
         ] {
             assert!(text.contains(line), "{line} in {text}");
