@@ -139,6 +139,7 @@ const MOUNTS: Paths = &[
     "crates/mounts/pages-wire/src/",
     "crates/mounts/mount-files/src/",
     "crates/mounts/user-file/src/",
+    "crates/assembly/server/src/mounts.rs",
     "tests/apps/",
     "xtask/src/apps",
 ];

@@ -250,15 +250,15 @@ pub struct NodeOptions {
     /// The owners whose existing backup at the `backup` destination this cluster may replace. Empty
     /// by default.
     pub backup_takeover: Vec<sqlrep_backup::Owner>,
-    /// A replacement for the host's clock. It is ignored if `surroundings` is set. Defaults to
+    /// A replacement for the host's clock. It is ignored if `platform` is set. Defaults to
     /// `None`.
     pub clock: Option<Arc<dyn Clock>>,
     /// A replacement for the host's disk, network and clock. Defaults to `None`.
     pub platform: Option<Platform>,
-    /// A replacement for TCP. It is ignored if `surroundings` is set.
+    /// A replacement for TCP. It is ignored if `platform` is set.
     pub sockets: Option<OwnSockets>,
-    /// The host directory in which the `surroundings` disk stores `tmp/scratch-*`. SQLite opens
-    /// these files by path, so if `surroundings` is set, this directory is required to load a file
+    /// The host directory in which the `platform` disk stores `tmp/scratch-*`. SQLite opens
+    /// these files by path, so if `platform` is set, this directory is required to load a file
     /// or a long SQL script.
     pub scratch_directory: Option<PathBuf>,
 }

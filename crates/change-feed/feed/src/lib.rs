@@ -1,9 +1,9 @@
 //! The change feed within a node: records the changed rows of each commit, and serves them as a
-//! [`ChangeFeed`](sqlrep_service::ChangeFeed).
+//! [`ChangeFeed`](sqlrep_service::ChangeFeed). The crate also has the node's side of a mirror.
 //!
 //! ```text
 //!   apply worker ─► Recorder ─► ChangeLog ─► read ─► consumers
-//!                                 ▲   └────► serve ─► other members
+//!                                 ▲   └────► members ─► other members
 //!           other members ─► fetch
 //! ```
 //!
@@ -13,7 +13,7 @@
 //! 2. A node that is suspected or quarantined returns no events, to consumers or to other members.
 //! 3. A read never passes a log index for which this node has no record. It waits until the events
 //!    have been fetched, or reports a gap once they are known to be gone.
-//! 4. While the feed is off, this module has no threads, timers or files, and sends no requests.
+//! 4. While the feed is off, it has no threads, timers or files, and sends no requests.
 //!
 //! This crate is internal to sqlrep, and any release may change its interface.
 #![forbid(unsafe_code)]
@@ -26,11 +26,11 @@
 mod delivered;
 mod feed;
 mod fetch;
+mod members;
 mod messages;
 pub mod mirror;
 mod read;
 mod recorder;
-mod serve;
 mod service;
 mod workers;
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   PATH                the marker, which the application opens
-//!   PATH-socket         the socket, on which `sqlrep_node::PageService` serves the pages
+//!   PATH-socket         the socket, on which `sqlrep-page-server` serves the pages
 //!   PATH-socket.board   the board, if reads are local or use leases
 //!   .NAME-sqlrep        the guard, which makes the library reject any other file at PATH
 //! ```

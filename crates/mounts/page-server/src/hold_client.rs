@@ -131,7 +131,7 @@ impl HoldClient {
         }
     }
 
-    /// Stops using a hold after a failed call (invariant 5 of the parent module).
+    /// Stops using a hold after a failed call (invariant 5 of the crate).
     fn retire(&self) {
         let reclaims = self.state.lock().reclaims;
         let Some(at) = self.take() else {

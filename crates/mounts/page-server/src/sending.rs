@@ -93,7 +93,7 @@ impl Mounts {
                 Ok(sent) => sent,
                 Err(error) => {
                     // The holds of the failed attempt keep other writers out until the next one is
-                    // queued (invariant 5 of the parent module).
+                    // queued (invariant 5 of the crate).
                     if !sender.chain.is_exclusive() {
                         hold.abandon();
                     }
@@ -120,7 +120,7 @@ impl Mounts {
     }
 
     /// Makes attempts until one of them commits a prefix of `commits`, or the first commit fails
-    /// for a lasting reason (invariant 2 of the parent module).
+    /// for a lasting reason (invariant 2 of the crate).
     async fn replicate(
         self: &Arc<Self>,
         (chain, hold): (&Chain, &HoldClient),

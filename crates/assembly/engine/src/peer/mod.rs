@@ -1,5 +1,5 @@
 //! Contact with the other members outside of Raft: the messages, their authorization, and what each
-//! member's release supports. `service` dispatches incoming requests to the features.
+//! member's release supports. `sqlrep-node` dispatches incoming requests to the features.
 
 mod advertised;
 mod authorize;

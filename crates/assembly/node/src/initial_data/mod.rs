@@ -11,9 +11,9 @@
 //!
 //! | module | responsibility |
 //! | --- | --- |
-//! | `state` | this node's request, and its view of the record, which `settings` defines |
+//! | `state` | this node's request, and its view of the record, which the engine's `settings` defines |
 //! | `decision` | the next step of a node that has a source |
-//! | `handle` | the application's interface, which also controls the gate in `requests` |
+//! | `handle` | the application's interface, which also controls the engine's gate for requests |
 //! | `configuration` | restoring the settings and users of a backup |
 //! | `guard` | keeping an empty cluster from serving beside a backup |
 //! | `loader` | loading the data, or waiting for the node that does |

@@ -12,8 +12,8 @@
 //!    never tries to continue after it.
 //!
 //! The body of an async function, including everything that it awaits, is compiled in every crate
-//! that awaits it. Calls into Raft are therefore wrapped in functions that return a boxed future,
-//! so that they are compiled only once, in this crate.
+//! that awaits it. The node's methods therefore return a boxed future, so that they are compiled
+//! only once, in this crate.
 
 mod ancestry;
 mod assemble;
