@@ -245,7 +245,7 @@ fn patterns_match_only_the_documented_output() {
 #[test]
 fn readme_examples_match() {
     let start = "cluster --data-dir demo";
-    assert!(read("README.md").contains(&format!("--locked -- {start} ")));
+    assert!(read("README.md").contains(&format!("--no-default-features -- {start} ")));
     let mut terminal = Terminal::open(free_addresses(1));
     terminal.execute(&format!("sqlrep {start} --port 0 >cluster.log 2>&1 &"));
     terminal.execute("until grep -q demo/1.pid cluster.log || ! kill -0 $!; do sleep 0.1; done");
