@@ -191,9 +191,14 @@ impl SettingOptions {
 
     /// Applies the pending switches, and retries until that succeeds. The node doesn't report that
     /// it is ready before the first attempt has ended.
-    pub(crate) async fn apply(self, changes: Arc<SettingsChanges>, identity: Arc<IdentityWriter>) {
+    pub(crate) async fn apply(
+        mut self,
+        changes: Arc<SettingsChanges>,
+        identity: Arc<IdentityWriter>,
+    ) {
+        self.compare_with_cluster(&changes).await;
         if !self.has_pending() {
-            return self.warn_if_overridden(&changes).await;
+            return;
         }
         let mut reported = None;
         loop {
@@ -226,7 +231,9 @@ impl SettingOptions {
         }
     }
 
-    async fn warn_if_overridden(&self, changes: &SettingsChanges) {
+    /// Warns about the proposed settings that the cluster overrides, and makes those pending that
+    /// it hasn't decided yet.
+    async fn compare_with_cluster(&mut self, changes: &SettingsChanges) {
         if self.proposed.is_empty() {
             return;
         }
@@ -234,9 +241,12 @@ impl SettingOptions {
         while !changes.peers.is_caught_up() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let current = changes.settings.get().describe();
+        let settings = changes.settings.get();
+        let current = settings.describe();
         for (name, asked) in &self.proposed {
-            if current[name] != *asked {
+            if settings.is_undecided(name) {
+                self.pending.insert(name.clone(), asked.clone());
+            } else if current[name] != *asked {
                 warn_overridden(name, &current[name], asked);
             }
         }

@@ -109,6 +109,25 @@ fn an_upgraded_cluster_gets_the_safe_defaults_once_unless_a_flag_is_off() {
     });
 }
 
+fn the_flag_of_a_node_that_joins_during_an_upgrade_keeps_a_safe_default_off() {
+    simulated(async || {
+        let mut world = World::new(8);
+        world.rules_max = Rules::V5;
+        let mut nodes = world.ready().await;
+        world.rules_max = Rules::default();
+        world.cluster_settings = values(&[("writers_wait", false)]);
+        nodes.push(world.add_node().await);
+        sleep(Duration::from_secs(5)).await;
+
+        for at in 0..3 {
+            restart(&mut world, &mut nodes, at, &[]).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        assert_everywhere(&nodes, "key_expiry_by_age", true).await;
+        assert_everywhere(&nodes, "writers_wait", false).await;
+    });
+}
+
 /// Each write runs under the setting at its position in the log, also when the log is replayed.
 fn foreign_keys_change_at_one_log_position() {
     simulated(async || {
@@ -288,6 +307,7 @@ fn founding_members_can_be_restarted_with_matching_settings() {
 
 test_in_both_modes!(
     an_upgraded_cluster_gets_the_safe_defaults_once_unless_a_flag_is_off,
+    the_flag_of_a_node_that_joins_during_an_upgrade_keeps_a_safe_default_off,
     foreign_keys_change_at_one_log_position,
     the_change_feed_switches_at_one_log_position,
     a_snapshot_carries_the_change_to_a_lagging_node,
