@@ -3,7 +3,7 @@
 //! Levels can't express what a crate must leave to others, which each crate's own documentation
 //! states. In particular:
 //!
-//! - `core`, `replica` and the client protocols don't know the replication mode.
+//! - `core`, `state-machine` and the client protocols don't know the replication mode.
 //! - `store`, `vfs`, `sql`, `script`, `backup`, `fuse` and `extension` know nothing of Raft.
 //! - `core`, `store` and `wal-sm` don't parse SQL, and `statement-sm` doesn't access pages.
 //! - `core`, `hrana` and `access` know no endpoints, and `file-format` and `pages-wire` do no I/O.
@@ -41,7 +41,7 @@ const LEVELS: [(&str, u32); 48] = [
     ("mirror", 10),
     ("raft-log", 20),
     ("transport-tcp", 20),
-    ("replica", 20),
+    ("state-machine", 20),
     ("statement-sm", 30),
     ("wal-sm", 30),
     ("service", 30),
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn only_core_may_depend_on_openraft() {
         assert!(problems("core", "openraft-rt-tokio").is_empty());
-        assert_eq!(problems("replica", "openraft-rt-tokio").len(), 1);
+        assert_eq!(problems("state-machine", "openraft-rt-tokio").len(), 1);
         assert_eq!(problems("node", "openraft").len(), 1);
     }
 }

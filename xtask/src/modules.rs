@@ -40,7 +40,7 @@ const LAYOUTS: &[Layout] = &[
     without_cycles("sqlite/alter"),
     without_cycles("sqlite/script"),
     without_cycles("storage/raft-log"),
-    without_cycles("storage/replica"),
+    without_cycles("storage/state-machine"),
 ];
 
 /// Returns the layout of a crate whose modules have no levels.

@@ -21,7 +21,7 @@ const BANNED: [(&str, &[&str], &str); 6] = [
             "crates/assembly/node/",
             "crates/mounts/page-server/",
             "crates/backups/uploader/",
-            "crates/storage/replica/",
+            "crates/storage/state-machine/",
             "crates/tools/sim/",
             "crates/storage/store/",
             "crates/platform/env/src/pool.rs",

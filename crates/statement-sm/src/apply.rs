@@ -30,8 +30,10 @@ use crate::parts::{Part, PartOutcome, PartialBody};
 use sqlrep_changes::{GapReason, Item};
 use sqlrep_core::{AppliedState, EntryId, LogIndex, Mismatch, Term};
 use sqlrep_env::{Moment, UnixMillis};
-use sqlrep_replica::{Captured, ChangeCapture, EntryEvents, Finished, LocalFailure, Replica, Sink};
 use sqlrep_sql::{Counters, Reply, SharedOutcome, SqlFailure, SqlSettings, Writer};
+use sqlrep_state_machine::{
+    Captured, ChangeCapture, EntryEvents, Finished, LocalFailure, Replica, Sink,
+};
 use sqlrep_store::Version;
 use std::sync::Arc;
 

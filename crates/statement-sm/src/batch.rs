@@ -15,8 +15,8 @@ use crate::parts::Part;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_env::UnixMillis;
-use sqlrep_replica::{codec, request_seed};
 use sqlrep_sql::{ExecutionContext, Request, Rules};
+use sqlrep_state_machine::{codec, request_seed};
 
 /// Maximum size of a body. It fits the largest request that a cluster can allow, in a batch of its
 /// own.
@@ -110,8 +110,8 @@ mod tests {
     use crate::compression::compress;
     use crate::parts::{Split, UNSPLIT_BYTES_MAX};
     use proptest::prelude::*;
-    use sqlrep_replica::messages::request_bytes;
     use sqlrep_sql::{Parameter, Replay, ReplayContext, Shape, Statement, Value};
+    use sqlrep_state_machine::messages::request_bytes;
 
     fn batch(requests: Vec<Request>) -> Batch {
         Batch {

@@ -13,9 +13,9 @@ use crate::reset::ResetTracker;
 use bytes::Bytes;
 use sqlrep_core::{Epoch, Sealed, Step, WriteError};
 use sqlrep_env::UnixMillis;
-use sqlrep_replica::messages::request_bytes;
-use sqlrep_replica::{Replica, leader_stamp};
 use sqlrep_sql::{Reply, Request, Rules, SqlSettings};
+use sqlrep_state_machine::messages::request_bytes;
+use sqlrep_state_machine::{Replica, leader_stamp};
 use std::sync::Arc;
 
 /// Returns the latest rules that all members support.

@@ -1,8 +1,8 @@
 //! Node-local errors of statement mode.
 
 use sqlrep_core::{MachineError, Retry};
-use sqlrep_replica::ReplicaError;
 use sqlrep_sql::SqlFailure;
+use sqlrep_state_machine::ReplicaError;
 use sqlrep_vfs::VfsError;
 use std::sync::Arc;
 

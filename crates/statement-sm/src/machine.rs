@@ -14,8 +14,8 @@ use sqlrep_core::{
     NoInterrupt,
 };
 use sqlrep_env::Lock;
-use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Rules, SqlSettings, Writer};
+use sqlrep_state_machine::{Mode, Replica, ReplicaError, Sink};
 use sqlrep_vfs::check_engine;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
@@ -283,14 +283,14 @@ impl ExecutionRules for StatementMachine {
     }
 }
 
-sqlrep_replica::state_machine!(StatementMachine);
+sqlrep_state_machine::state_machine!(StatementMachine);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use sqlrep_disk::SimulatedDisk;
     use sqlrep_env::Env;
-    use sqlrep_replica::CheckpointPolicy;
+    use sqlrep_state_machine::CheckpointPolicy;
     use sqlrep_store::{Options, Store};
     use std::time::Duration;
 

@@ -16,8 +16,8 @@
 use crate::StatementError;
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_env::UnixMillis;
-use sqlrep_replica::split_mode_metadata;
 use sqlrep_sql::Rules;
+use sqlrep_state_machine::split_mode_metadata;
 
 const FORMAT: u8 = 1;
 /// Format 2 belongs to page mode.

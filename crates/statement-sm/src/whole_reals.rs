@@ -4,8 +4,8 @@
 //! one stores a short integer. Both read as the same value. If a database has such a number, pages
 //! that differ after a replay therefore don't prove that a row differs.
 
-use sqlrep_replica::{LocalReader, ReplicaError};
 use sqlrep_sql::{Outcome, ReadLimits, Request, Value};
+use sqlrep_state_machine::{LocalReader, ReplicaError};
 
 /// Returns a query for each column whose declared type can give it REAL affinity.
 const SEARCHES: &str = r#"

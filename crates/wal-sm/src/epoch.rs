@@ -27,12 +27,12 @@ use sqlrep_core::{
     Cancellation, Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError,
 };
 use sqlrep_env::{Env, Lock, UnixMillis};
-use sqlrep_replica::messages::kept_reply;
-use sqlrep_replica::{Captured, ChangeCapture, LocalFailure, leader_stamp, request_seed};
 use sqlrep_sql::{
     Counters, ExecutionContext, OpenTransaction, Reply, Request, SharedOutcome, SqlFailure, Stop,
     Writer,
 };
+use sqlrep_state_machine::messages::kept_reply;
+use sqlrep_state_machine::{Captured, ChangeCapture, LocalFailure, leader_stamp, request_seed};
 use sqlrep_store::{PageNumber, Version};
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The configuration that all epochs of a machine share.
 
-use sqlrep_replica::{CaptureCache, Replica};
 use sqlrep_sql::{Rules, SqlSettings, Writer};
+use sqlrep_state_machine::{CaptureCache, Replica};
 use sqlrep_store::PageNumber;
 use std::sync::{Arc, OnceLock};
 

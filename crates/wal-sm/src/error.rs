@@ -1,8 +1,8 @@
 //! Errors of page mode.
 
 use sqlrep_core::{MachineError, Retry};
-use sqlrep_replica::ReplicaError;
 use sqlrep_sql::SqlFailure;
+use sqlrep_state_machine::ReplicaError;
 use sqlrep_store::{Checksum, PageNumber, PageSize, StoreError};
 
 /// A local failure that prevents this node from applying the log. It is never returned as the

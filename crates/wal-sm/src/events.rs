@@ -15,7 +15,7 @@ use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
 use bytes::Bytes;
 use lz4_flex::block::{compress, decompress_into};
 use sqlrep_changes::{GapReason, Item};
-use sqlrep_replica::ENTRY_EVENT_BYTES_MAX;
+use sqlrep_state_machine::ENTRY_EVENT_BYTES_MAX;
 
 /// Minimum length of a chunk that is worth compressing.
 const COMPRESS_BYTES_MIN: usize = 256;

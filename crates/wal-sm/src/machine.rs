@@ -7,8 +7,8 @@ use crate::state::State;
 use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
 use sqlrep_core::{Applied, AppliedState, Committed, EpochId, Interrupt, Mismatch};
 use sqlrep_env::Lock;
-use sqlrep_replica::{CaptureCache, Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Rules, SqlSettings, Stop, Writer};
+use sqlrep_state_machine::{CaptureCache, Mode, Replica, ReplicaError, Sink};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -167,14 +167,14 @@ impl Mode for PageMachine {
     }
 }
 
-sqlrep_replica::state_machine!(PageMachine);
+sqlrep_state_machine::state_machine!(PageMachine);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use sqlrep_disk::SimulatedDisk;
     use sqlrep_env::Env;
-    use sqlrep_replica::CheckpointPolicy;
+    use sqlrep_state_machine::CheckpointPolicy;
     use sqlrep_store::{Options, Store};
     use std::time::Duration;
 

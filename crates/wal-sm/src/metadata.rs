@@ -14,8 +14,8 @@ use crate::{PageModeError, Tail};
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::{NodeId, OutOfRange, Term};
 use sqlrep_env::UnixMillis;
-use sqlrep_replica::split_mode_metadata;
 use sqlrep_sql::Counters;
+use sqlrep_state_machine::split_mode_metadata;
 
 const FORMAT: u8 = 2;
 

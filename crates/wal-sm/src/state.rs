@@ -34,7 +34,7 @@ use crate::{AppliedPageSet, PageModeError, PageSet, PageSetApplier, PageSetHeade
 use sqlrep_changes::{GapReason, Item};
 use sqlrep_core::{Applied, AppliedState, Committed, LogIndex, Mismatch, Term};
 use sqlrep_env::Moment;
-use sqlrep_replica::{EntryEvents, Finished, Replica, Sink};
+use sqlrep_state_machine::{EntryEvents, Finished, Replica, Sink};
 use sqlrep_store::{Change, PageCount, Store, Version};
 use std::collections::VecDeque;
 use std::sync::Arc;

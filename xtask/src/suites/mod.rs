@@ -83,7 +83,7 @@ const REPLICATION: Paths = &[
     "crates/mounts/page-server/src/",
     "crates/backups/uploader/src/",
     "crates/storage/raft-log/src/",
-    "crates/storage/replica/src/",
+    "crates/storage/state-machine/src/",
     "crates/change-feed/row-diff/src/",
     "crates/statement-sm/src/",
     "crates/storage/store/src/",
@@ -412,8 +412,10 @@ const SUITES: &[Suite] = &[
         "xtask/planted/",
         "xtask/src/planted",
     ]]),
-    Suite::new("valgrind", "cargo xtask valgrind")
-        .watches(&[SQL, &["crates/storage/replica/src/", "xtask/src/valgrind"]]),
+    Suite::new("valgrind", "cargo xtask valgrind").watches(&[
+        SQL,
+        &["crates/storage/state-machine/src/", "xtask/src/valgrind"],
+    ]),
     Suite::new("sim", "cargo xtask sim --minutes 90").watches(SIMULATION),
     // A simulated node that is dropped leaves connections open, which slows the later seeds of its
     // process.

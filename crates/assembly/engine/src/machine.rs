@@ -10,8 +10,8 @@ use sqlrep_core::{
     Step,
 };
 use sqlrep_env::{Lock, UnixMillis};
-use sqlrep_replica::{Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Request, Rules};
+use sqlrep_state_machine::{Replica, ReplicaError, Sink};
 use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_wal_sm::{PageEpoch, PageMachine};
 use std::collections::BTreeMap;
@@ -273,7 +273,7 @@ impl Epoch for ModeEpoch {
     }
 }
 
-impl sqlrep_replica::Mode for Machine {
+impl sqlrep_state_machine::Mode for Machine {
     type Epoch = ModeEpoch;
     type Error = MachineError;
 
@@ -365,7 +365,7 @@ impl sqlrep_replica::Mode for Machine {
     }
 }
 
-sqlrep_replica::state_machine!(Machine);
+sqlrep_state_machine::state_machine!(Machine);
 
 /// Returns the name of the database of `member`, unless that is the default database.
 pub fn database_name(member: &Member) -> Option<String> {

@@ -4,7 +4,7 @@ use crate::Mode;
 use crate::settings::SharedSettings;
 use sqlrep_core::DatabaseId;
 use sqlrep_env::Env;
-use sqlrep_replica::{LocalReader, Replica};
+use sqlrep_state_machine::{LocalReader, Replica};
 use sqlrep_store::Store;
 use std::collections::BTreeSet;
 use std::sync::Arc;

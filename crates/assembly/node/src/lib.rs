@@ -67,7 +67,7 @@ pub use sqlrep_host::duties::{ExposureError, Lineage, OpenPorts, Port, check_exp
 pub use sqlrep_page_server::{
     BoardFile, CacheMemory, MountRecord, PageService, PageServiceOptions,
 };
-pub use sqlrep_replica::CheckpointPolicy;
+pub use sqlrep_state_machine::CheckpointPolicy;
 pub use sqlrep_transport_tcp::LinkTls;
 pub use sqlrep_uploader::{ContinuousBackup, LastNode};
 

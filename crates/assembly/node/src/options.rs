@@ -5,9 +5,9 @@ use sqlrep_core::{KeyLimits, NodeId, Settings, Transport, has_host_name};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Clock, Env};
 use sqlrep_host::duties::Port;
-use sqlrep_replica::CheckpointPolicy;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_sql::{Functions, Rules};
+use sqlrep_state_machine::CheckpointPolicy;
 use sqlrep_transport_tcp::{LinkTls, Sockets};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -311,7 +311,7 @@ impl NodeOptions {
             unsynced_bytes_max: settings.unsynced_bytes_max,
             client_bytes_max: settings.client_bytes_max,
             read_bytes_max: sqlrep_sql::READ_BYTES_MAX,
-            sql_memory_bytes_max: sqlrep_replica::SQL_MEMORY_BYTES_DEFAULT,
+            sql_memory_bytes_max: sqlrep_state_machine::SQL_MEMORY_BYTES_DEFAULT,
             spill_bytes_max: 4 << 30,
             readers: 4,
             read_queue_max: 4096,

@@ -5,7 +5,7 @@ use sqlrep_changes::{ChangeLog, ChangesError, EntryChanges};
 use sqlrep_core::DatabaseId;
 use sqlrep_disk::Disk;
 use sqlrep_engine::Mode;
-use sqlrep_replica::ChangeSink;
+use sqlrep_state_machine::ChangeSink;
 use sqlrep_store::Store;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -2,8 +2,8 @@
 //! failure means for this one.
 
 use sqlrep_core::{Member, ReadError, StateMachine};
-use sqlrep_replica::{QueryJob, Readers, Replica, ReplicaError};
 use sqlrep_sql::{ReadLimits, Reply, Request, Rules, SqlSettings};
+use sqlrep_state_machine::{QueryJob, Readers, Replica, ReplicaError};
 use sqlrep_statement_sm::StatementMachine;
 use sqlrep_transport_tcp::{Capabilities, TcpTransport};
 use std::sync::{Arc, Weak};

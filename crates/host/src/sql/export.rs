@@ -4,7 +4,7 @@ use super::machine::Sql;
 use super::mode::SqlMode;
 use crate::{Host, HostError, duties};
 use sqlrep_env::Actor;
-use sqlrep_replica::{DatabaseImage, ReplicaError};
+use sqlrep_state_machine::{DatabaseImage, ReplicaError};
 use sqlrep_user_file::NewFile;
 use std::io;
 use std::path::Path;

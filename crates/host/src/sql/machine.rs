@@ -7,8 +7,8 @@ use sqlrep_core::{
 };
 use sqlrep_disk::Disk;
 use sqlrep_env::Env;
-use sqlrep_replica::{CheckpointPolicy, Mode, ReaderOptions, Readers, Replica, Sink};
 use sqlrep_sql::{Reply, SqlSettings};
+use sqlrep_state_machine::{CheckpointPolicy, Mode, ReaderOptions, Readers, Replica, Sink};
 use sqlrep_store::{Options, Store};
 use std::sync::Arc;
 
@@ -102,4 +102,4 @@ impl<M: SqlMode> Mode for Sql<M> {
     }
 }
 
-sqlrep_replica::state_machine!(Sql<M> where M: SqlMode);
+sqlrep_state_machine::state_machine!(Sql<M> where M: SqlMode);

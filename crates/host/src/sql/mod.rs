@@ -55,7 +55,7 @@ impl Builder {
         let engine = sqlrep_vfs::check_engine().map_err(HostError::state)?;
         let mut capabilities = Capabilities::default();
         capabilities.rules = Some(Rules::default().number());
-        capabilities.sql_memory_bytes = Some(sqlrep_replica::SQL_MEMORY_BYTES_DEFAULT);
+        capabilities.sql_memory_bytes = Some(sqlrep_state_machine::SQL_MEMORY_BYTES_DEFAULT);
         let kind = Kind {
             mode: M::NAME,
             settings: machine::encode_settings(&SqlSettings::default()),

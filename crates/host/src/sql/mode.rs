@@ -1,8 +1,8 @@
 //! The differences between the two modes that matter to a host.
 
 use crate::HostError;
-use sqlrep_replica::{Mode, Replica};
 use sqlrep_sql::SqlSettings;
+use sqlrep_state_machine::{Mode, Replica};
 use sqlrep_statement_sm::StatementMachine;
 use sqlrep_wal_sm::PageMachine;
 use std::sync::Arc;

@@ -27,8 +27,8 @@ use sqlrep_engine::peer::{
 use sqlrep_engine::settings::SharedSettings;
 use sqlrep_env::Lock;
 use sqlrep_pages_wire::commit_time;
-use sqlrep_replica::messages::kept_reply;
 use sqlrep_sql::Reply;
+use sqlrep_state_machine::messages::kept_reply;
 use sqlrep_store::{Checksum, PageCount, Store};
 use sqlrep_wal_sm::{PageChunk, PageCommit, StagedPages};
 use std::collections::{BTreeMap, VecDeque};

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use sqlrep_core::{AppliedState, SnapshotSink, StateMachine};
 use sqlrep_disk::{Fault, Loss, Operation};
 use sqlrep_env::UnixMillis;
-use sqlrep_replica::{DatabaseChunks, Sink};
 use sqlrep_sql::{Request, Rules, Statement, Value};
+use sqlrep_state_machine::{DatabaseChunks, Sink};
 
 const SCHEMA: &str = "
     CREATE TABLE t (id INTEGER PRIMARY KEY, x);

@@ -7,8 +7,8 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::Env;
-use sqlrep_replica::{CheckpointPolicy, MemoryChangeSink, Replica};
 use sqlrep_sql::{Outcome, Reply, Request, SqlSettings, Value};
+use sqlrep_state_machine::{CheckpointPolicy, MemoryChangeSink, Replica};
 use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_store::{Options, PageNumber, PinKind, Store};
 use std::sync::Arc;

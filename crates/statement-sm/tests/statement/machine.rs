@@ -5,10 +5,10 @@ use bytes::Bytes;
 use sqlrep_core::{Applied, Committed, Epoch, SnapshotKind, StateMachine, Step, WriteError};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedClock};
-use sqlrep_replica::{CheckpointPolicy, Replica};
 use sqlrep_sql::{
     Outcome, Parameter, Reply, Request, Shape, SqlSettings, Statement, Value, Written,
 };
+use sqlrep_state_machine::{CheckpointPolicy, Replica};
 use sqlrep_statement_sm::StatementMachine;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use sqlrep_core::{MachineError, ReadError, Retry, StorageError, WriteError};
 use sqlrep_disk::DiskError;
 use sqlrep_node::NodeError;
 use sqlrep_raft_log::LogError;
-use sqlrep_replica::ReplicaError;
+use sqlrep_state_machine::ReplicaError;
 use sqlrep_store::StoreError;
 use sqlrep_vfs::{VfsError, rusqlite};
 

@@ -9,8 +9,8 @@ use crate::{PageEpoch, PageSet, Tail};
 use proptest::prelude::*;
 use sqlrep_core::{Applied, Epoch, Sealed, Step};
 use sqlrep_disk::Loss;
-use sqlrep_replica::RecordedChanges;
 use sqlrep_sql::{Outcome, Request};
+use sqlrep_state_machine::RecordedChanges;
 use std::collections::{BTreeMap, VecDeque};
 
 const NODES: usize = 3;

@@ -6,8 +6,8 @@ use sqlrep_core::{
     Applied, AppliedState, Epoch, EpochEnd, LogIndex, Mismatch, StateMachine, Step, WriteError,
 };
 use sqlrep_disk::Loss;
-use sqlrep_replica::Finished;
 use sqlrep_sql::{Outcome, Request, Statement, Value};
+use sqlrep_state_machine::Finished;
 use sqlrep_store::{Change, PageNumber};
 use std::time::Duration;
 

@@ -16,12 +16,12 @@ use sqlrep_core::{
     Binding, EntryId, Lane, LogIndex, NodeId, PeerError, ReadBound, ReadError, ReadLevel,
     WriteError,
 };
-use sqlrep_replica::codec;
 use sqlrep_service::{
     BackupStatus, CallNumber, CommitName, Committed, SessionError, SessionId, SessionOptions,
     WriterWait,
 };
 use sqlrep_sql::{Reply, Request};
+use sqlrep_state_machine::codec;
 use std::time::Duration;
 
 /// A request to another node.

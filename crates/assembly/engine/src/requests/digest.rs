@@ -27,8 +27,8 @@ impl Digest {
         }
         let counters = request.counters().and_then(|_| request.statements.pop());
         let content = match omits_timeout {
-            true => sqlrep_replica::codec::encode(&request.clone().without_timeout()),
-            false => sqlrep_replica::codec::encode(&*request),
+            true => sqlrep_state_machine::codec::encode(&request.clone().without_timeout()),
+            false => sqlrep_state_machine::codec::encode(&*request),
         };
         request.statements.extend(counters);
         key.for_content(&content)

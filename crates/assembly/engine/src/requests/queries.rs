@@ -22,9 +22,9 @@ use sqlrep_core::{
 };
 use sqlrep_env::{Clock, Latency, MemoryBudget};
 use sqlrep_host::duties::{handle_read_failure, read_on_worker};
-use sqlrep_replica::{ReadOnlyJob, Readers};
 use sqlrep_service::{QueryOptions, Response};
 use sqlrep_sql::{ReadLimits, Reply, Request};
+use sqlrep_state_machine::{ReadOnlyJob, Readers};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;

@@ -9,9 +9,9 @@ use crate::storage::Storage;
 use crate::{Mode, QUERY_RUN_MAX};
 use sqlrep_core::{LogIndex, ReadBound, ReadError, ReadLevel};
 use sqlrep_env::{Env, MemoryBudget, Pool, PoolLimit};
-use sqlrep_replica::{InlineWrites, Replica, ReplicaError};
 use sqlrep_service::{End, SessionError, SessionOptions};
 use sqlrep_sql::SqlFailure;
+use sqlrep_state_machine::{InlineWrites, Replica, ReplicaError};
 use sqlrep_store::{Pin, PinKind};
 use std::sync::Arc;
 

@@ -25,9 +25,9 @@ use sqlrep_async_impl::async_impl;
 use sqlrep_core::{
     CommitOutcome, IdempotencyKey, Leadership, LogIndex, Reserved, StepOutcome, WriteError, Written,
 };
-use sqlrep_replica::RequestText;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions, WriterWait};
 use sqlrep_sql::{Outcome, Reader, Reply, Request};
+use sqlrep_state_machine::RequestText;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OwnedRwLockReadGuard;

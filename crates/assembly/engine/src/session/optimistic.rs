@@ -16,9 +16,9 @@ use crate::machine::{last_stamp, replay_rules};
 use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
-use sqlrep_replica::ContextGenerator;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions};
 use sqlrep_sql::{Draft, Reply, Request, SqlFailure, Stop, TransactionReply};
+use sqlrep_state_machine::ContextGenerator;
 use std::sync::Arc;
 
 pub(super) struct OptimisticTransaction {

@@ -8,9 +8,9 @@ use super::switches::{
 };
 use crate::NodeError;
 use serde_json::{Map, Value};
-use sqlrep_replica::SQL_MEMORY_BYTES_MIN;
 use sqlrep_service::messages::SETTINGS_LIST;
 use sqlrep_sql::{Rules, SqlSettings};
+use sqlrep_state_machine::SQL_MEMORY_BYTES_MIN;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 

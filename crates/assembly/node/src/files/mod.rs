@@ -46,9 +46,9 @@ pub(crate) use slots::Slots;
 pub(crate) use turns::LoadTurns;
 pub(crate) use vacuum::{Vacuum, is_vacuum};
 
-use sqlrep_replica::ReplicaError;
 use sqlrep_script::ScriptError;
 use sqlrep_service::FileError;
+use sqlrep_state_machine::ReplicaError;
 use sqlrep_store::StoreError;
 
 pub(crate) fn failed(what: impl ToString) -> FileError {

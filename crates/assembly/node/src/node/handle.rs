@@ -10,12 +10,12 @@ use sqlrep_engine::machine::Machine;
 use sqlrep_env::Env;
 use sqlrep_page_server::PagesStop;
 use sqlrep_raft_log::RaftLog;
-use sqlrep_replica::LocalReader;
 use sqlrep_service::{
     Admin, Database, QueryOptions, Response, Session, SessionError, SessionOptions, Status,
     WriteOptions,
 };
 use sqlrep_sql::Request;
+use sqlrep_state_machine::LocalReader;
 use sqlrep_uploader::BackupThread;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -20,7 +20,7 @@ use sqlrep_host::duties::{
     NOT_JOINED, append_new_cluster, clear_superseded, close_log, has_genesis,
 };
 use sqlrep_raft_log::RaftLog;
-use sqlrep_replica::entry_id;
+use sqlrep_state_machine::entry_id;
 use sqlrep_store::{Options, Store};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -3,10 +3,10 @@
 use super::named_services::NamedServices;
 use crate::files::{EMPTY, Prepared};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId};
-use sqlrep_replica::DatabaseChunks;
 use sqlrep_service::catalog::{DatabaseError, Imported, is_reservation};
 use sqlrep_service::{Database, FileError, WriteOptions};
 use sqlrep_sql::Request;
+use sqlrep_state_machine::DatabaseChunks;
 use std::io::Read;
 
 /// Maximum number of named databases, including deleted ones.

@@ -7,7 +7,7 @@ use sqlrep_engine::requests::{InitialDataGate, Queries, Writes};
 use sqlrep_engine::session::{SessionContext, SessionOpener, SessionRouter};
 use sqlrep_engine::storage::Storage;
 use sqlrep_env::{Latency, MemoryBudget, Pool};
-use sqlrep_replica::Readers;
+use sqlrep_state_machine::Readers;
 use std::sync::Arc;
 
 /// The threads, budgets and counters of a node. A database has none of its own.

@@ -192,7 +192,9 @@ impl NodeInfo {
             ("lease_rounds_total", number(counts.lease_rounds)),
             (
                 "checksum_mismatches_total",
-                number(sqlrep_replica::Mode::checksum_mismatches(&*self.machine)),
+                number(sqlrep_state_machine::Mode::checksum_mismatches(
+                    &*self.machine,
+                )),
             ),
             ("divergence_checks_total", number(counts.trials)),
             ("state_repairs_total", number(counts.repairs)),

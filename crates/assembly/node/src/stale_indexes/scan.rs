@@ -2,8 +2,8 @@
 
 use sqlrep_alter::rebuild::Mismatch;
 use sqlrep_engine::lazy_worker::LazyWorker;
-use sqlrep_replica::Replica;
 use sqlrep_sql::Cancel;
+use sqlrep_state_machine::Replica;
 use sqlrep_vfs::{Connection, Kind};
 use std::collections::BTreeSet;
 use std::error::Error;

@@ -103,7 +103,7 @@ async fn a_key_whose_digest_has_a_time_limit_is_still_recognized() {
     let request = Request::execute("PRAGMA user_version = 1");
     let timed = request.clone().with_timeout(Duration::from_secs(50));
     let key = IdempotencyKey::new("before").unwrap();
-    let key = key.for_content(&sqlrep_replica::codec::encode(&timed));
+    let key = key.for_content(&sqlrep_state_machine::codec::encode(&timed));
     Box::pin(node.execute_once(request, key)).await.unwrap();
     Box::pin(node.stop()).await;
 

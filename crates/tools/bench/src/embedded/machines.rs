@@ -18,8 +18,8 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::Env;
-use sqlrep_replica::{CheckpointPolicy, Replica};
 use sqlrep_sql::{Reply, Request, SqlSettings};
+use sqlrep_state_machine::{CheckpointPolicy, Replica};
 use sqlrep_statement_sm::StatementMachine;
 use sqlrep_store::{Options, Store};
 use sqlrep_wal_sm::PageMachine;

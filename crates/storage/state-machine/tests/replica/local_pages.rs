@@ -4,7 +4,7 @@ use super::fixture::*;
 use super::snapshot::LOSSES;
 use sqlrep_core::{AppliedState, SnapshotKind, SnapshotSink, SnapshotSource};
 use sqlrep_disk::{Fault, Loss, SimulatedDisk};
-use sqlrep_replica::{CheckpointPolicy, Sink, Source};
+use sqlrep_state_machine::{CheckpointPolicy, Sink, Source};
 use std::collections::VecDeque;
 
 /// Maximum overhead of a transfer, in bytes, for headers, hashes and runs.

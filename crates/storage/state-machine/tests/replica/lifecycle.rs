@@ -4,7 +4,7 @@ use super::fixture::*;
 use sqlrep_core::{CheckpointStep, SnapshotKind};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_env::Retry;
-use sqlrep_replica::{CheckpointPolicy, entry_id};
+use sqlrep_state_machine::{CheckpointPolicy, entry_id};
 use std::io::Write;
 use std::time::Duration;
 

@@ -288,8 +288,8 @@ fn different_page_size_is_rejected() {
     let (from, chunks) = sent();
     let disk = SimulatedDisk::new(1);
     let store = open_store(&disk, 4096).unwrap();
-    let policy = sqlrep_replica::CheckpointPolicy::default();
-    let to = sqlrep_replica::Replica::new(store, from.env.clone(), policy);
+    let policy = sqlrep_state_machine::CheckpointPolicy::default();
+    let to = sqlrep_state_machine::Replica::new(store, from.env.clone(), policy);
     let mut sink = to.receive(from.replica.applied());
     let error = sink.write(&chunks[0]).unwrap_err().to_string();
     assert!(error.contains("512 bytes"), "{error}");
@@ -306,7 +306,7 @@ fn corrupt_page_aborts_the_snapshot() {
         .into_iter()
         .find(|path| path.ends_with("/main.db"));
     disk.flip(&path.unwrap(), 7 * u64::from(PAGE_BYTES) + 99, 1);
-    let corrupt = Node::on(disk, sqlrep_replica::CheckpointPolicy::default());
+    let corrupt = Node::on(disk, sqlrep_state_machine::CheckpointPolicy::default());
     let mut source = corrupt.replica.snapshot(SnapshotKind::Newest).unwrap();
     let mut pages = 0;
     let error = loop {
@@ -482,7 +482,7 @@ fn failed_read_aborts_the_snapshot_but_not_the_node() {
     let mut states = 0;
     for forever in [false, true] {
         for nth in 1.. {
-            let policy = sqlrep_replica::CheckpointPolicy::default();
+            let policy = sqlrep_state_machine::CheckpointPolicy::default();
             let mut node = Node::on(disk.crash(Loss::Nothing), policy);
             let mut source = node.replica.snapshot(SnapshotKind::Newest).unwrap();
             let fault = Fault::io(nth).only(Operation::Read);

@@ -4,10 +4,10 @@
 use super::fixture::*;
 use sqlrep_disk::{Fault, Operation};
 use sqlrep_env::{Clock, DatabaseId, Entropy, Env, Executor, Moment, UnixMillis, Wake, Worker};
-use sqlrep_replica::{
+use sqlrep_sql::{Outcome, Parameter, ReadLimits, Reply, Request, SqlSettings, Value};
+use sqlrep_state_machine::{
     CheckpointPolicy, QueryJob, ReadOnlyJob, ReaderOptions, Readers, Replica, ReplicaError,
 };
-use sqlrep_sql::{Outcome, Parameter, ReadLimits, Reply, Request, SqlSettings, Value};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Barrier, Mutex};

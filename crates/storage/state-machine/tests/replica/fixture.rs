@@ -8,7 +8,7 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::Env;
-use sqlrep_replica::{CheckpointPolicy, Finished, Replica, ReplicaError, Sink, Source};
+use sqlrep_state_machine::{CheckpointPolicy, Finished, Replica, ReplicaError, Sink, Source};
 use sqlrep_store::{Options, PageNumber, PageSize, PinKind, Store, StoreError};
 use sqlrep_vfs::{Connection, Kind};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The encoding of control data in replies.
 
-use sqlrep_replica::{codec, messages};
 use sqlrep_sql::{ConnectionCounters, Outcome};
+use sqlrep_state_machine::{codec, messages};
 
 /// Decodes the fixed bytes of a session's call that carries counters.
 #[test]
