@@ -101,7 +101,8 @@ impl Copy {
 
 /// Returns whether an entry is copied. Build output and version control data are not.
 fn is_copied(name: &str) -> bool {
-    !name.starts_with("target") && (!name.starts_with('.') || HIDDEN.contains(&name))
+    let is_output = name == "target" || name.starts_with("target-");
+    !is_output && (!name.starts_with('.') || HIDDEN.contains(&name))
 }
 
 fn names(directory: &Path) -> Result<BTreeSet<String>, String> {
@@ -143,6 +144,8 @@ mod tests {
         put(&from.join("a/b.rs"), "old\n");
         put(&from.join(".git/x"), "");
         put(&from.join("target/x"), "");
+        put(&from.join("target-musl/x"), "");
+        put(&from.join("a/targets.rs"), "");
         put(&from.join("a/Cargo.toml"), "first\n");
         let suffixes = BTreeMap::from([("a/Cargo.toml".into(), "second\n".to_owned())]);
         let copy = Copy::of(&from, &to, suffixes).unwrap();
@@ -154,7 +157,7 @@ mod tests {
         put(&to.join("a/left.txt"), "by a test");
         copy.restore(&bug).unwrap();
         assert_eq!(text(), "old\n");
-        assert_eq!(names(&to.join("a")).unwrap().len(), 2);
+        assert_eq!(names(&to.join("a")).unwrap().len(), 3);
         let manifest = fs::read_to_string(to.join("a/Cargo.toml")).unwrap();
         assert_eq!(manifest, "first\nsecond\n");
     }
