@@ -198,7 +198,7 @@ impl<M: StateMachine> Member<M> {
     /// Waits for the writer like a transaction, and runs `work` once all earlier writes are
     /// applied. Later writes stay queued until `work` has finished, or until this node loses its
     /// leadership. `work` can therefore [load](Self::load_part) a state that it has derived from
-    /// the current state.
+    /// the current state. A load that is in progress ends first.
     ///
     /// # Errors
     ///
@@ -208,6 +208,10 @@ impl<M: StateMachine> Member<M> {
         mut options: ReserveOptions,
         work: impl Future<Output = T>,
     ) -> Result<T, WriteError> {
+        // One load runs at a time, and the paused writes must not wait for another one.
+        let waited = self.inner.writes.wait_for_no_load(options.wait_max).await?;
+        options.wait_max = options.wait_max.saturating_sub(waited);
+
         // A pause aborts the transaction that holds the writer, so wait for the writer first.
         options.interactive = false;
         let reserved = self.reserve_with(options).await?;

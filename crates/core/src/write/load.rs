@@ -15,6 +15,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// Time after which a load is abandoned if no new part arrives. A staged load blocks checkpoints.
 const IDLE_MAX: Duration = Duration::from_secs(20);
@@ -82,6 +83,21 @@ impl<M: StateMachine> Writes<M> {
             sender.send(writes.replace(binding, load, parts).await).ok();
         });
         receiver.await.unwrap_or(Err(WriteError::Stopped))
+    }
+
+    /// Waits until no load is staged, and returns how long that took.
+    pub(crate) async fn wait_for_no_load(
+        &self,
+        wait_max: Duration,
+    ) -> Result<Duration, WriteError> {
+        let since = Instant::now();
+        let mut loads = self.state.loads.subscribe();
+        let ended = loads.wait_for(|loads| loads.staged.is_none());
+        match tokio::time::timeout(wait_max, ended).await {
+            Ok(Ok(_)) => Ok(since.elapsed()),
+            Ok(Err(_)) => Err(WriteError::Stopped),
+            Err(_) => Err(WriteError::Expired { waited: wait_max }),
+        }
     }
 
     async fn bound_writer(&self, binding: Binding) -> Result<Arc<Writer<M>>, WriteError> {

@@ -1,7 +1,7 @@
 //! Loads, which replace the cluster's state through the log.
 
 use super::*;
-use sqlrep_core::{EntryId, Retry, Role, StateMachine};
+use sqlrep_core::{EntryId, ReserveOptions, Retry, Role, StateMachine};
 
 const LOAD: u64 = 77;
 
@@ -209,4 +209,28 @@ async fn leader_that_fails_to_install_a_committed_load_reports_an_unknown_outcom
         let other = cluster.followers(old.id)[0];
         assert!(other.load_end(1).await.is_ok(), "a retry finds the outcome");
     }
+}
+
+/// A lost node leaves such a load behind, and the paused writes would wait until it is abandoned.
+#[tokio::test(start_paused = true)]
+async fn writes_are_paused_only_after_another_load_has_ended() {
+    let cluster = Cluster::form(3, Style::Page).await;
+    let leader = cluster.leader().await;
+    let chunks = chunks(&["x"]);
+    leader.load_part(1, &chunks).await.unwrap();
+    let pause = |wait_max| {
+        let load = leader.member.load_part(LOAD + 1, 1, &chunks, None);
+        let options = ReserveOptions::new(wait_max);
+        leader.member.pause_writes(options, load)
+    };
+    let late = pause(SECOND).await;
+    assert!(matches!(late, Err(WriteError::Expired { .. })), "{late:?}");
+
+    let write = async {
+        tokio::time::sleep(SECOND).await;
+        lab::timed(async { leader.push("a").await.unwrap() }).await
+    };
+    let (loaded, write_took) = tokio::join!(pause(60 * SECOND), write);
+    assert!(write_took < SECOND, "{write_took:?}");
+    assert_eq!(loaded, Ok(Ok(())));
 }
