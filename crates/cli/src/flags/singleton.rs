@@ -27,6 +27,11 @@ pub(crate) const SIGNALS: &[(&str, Signal)] = &[
     ("PWR", Signal::POWER),
 ];
 
+/// The signals at which a supervisor stops without `--stop-signal`. nginx and PHP-FPM stop at
+/// SIGQUIT, and Apache at SIGWINCH.
+pub(crate) const USUAL_STOPS: [Signal; 4] =
+    [Signal::TERM, Signal::INT, Signal::QUIT, Signal::WINCH];
+
 #[derive(Debug, Args)]
 pub(crate) struct SingletonOptions {
     /// Accept connections on PORT, and forward them to the singleton's program wherever it runs

@@ -4,7 +4,7 @@ use super::Ending;
 use super::deadline::Deadline;
 use super::program::Program;
 use super::signal::listen_unless_ignored;
-use crate::flags::singleton::SIGNALS;
+use crate::flags::singleton::{SIGNALS, USUAL_STOPS};
 use futures_util::future::{FutureExt, LocalBoxFuture, select_all};
 use rustix::process::Signal;
 use sqlrep_env::Env;
@@ -36,8 +36,8 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn new(mut stops: Vec<Signal>, named: Option<Signal>) -> io::Result<Self> {
-        stops.extend(named);
+    pub(super) fn new(named: Option<Signal>) -> io::Result<Self> {
+        let stops = USUAL_STOPS.into_iter().chain(named).collect();
         // Apache stops at SIGWINCH, which a terminal also sends when it is resized.
         let is_resize = named != Some(Signal::WINCH) && has_terminal();
         let mut streams = Vec::new();

@@ -112,7 +112,7 @@ impl Lease {
         })
     }
 
-    pub(super) fn now(&self) -> Deadline {
+    fn now(&self) -> Deadline {
         Deadline::now(self.clock.clone())
     }
 

@@ -26,7 +26,7 @@ use crate::flags::singleton::SingletonOptions;
 use events::{Events, Signals};
 use program::Program;
 use reaper::Reaper;
-use rustix::process::{Signal, getpid, set_child_subreaper};
+use rustix::process::{getpid, set_child_subreaper};
 use singleton::Singleton;
 use std::future::pending;
 pub(crate) use subject::{Outcome, Subject};
@@ -43,15 +43,13 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// With a lease, the program runs only while this process has that lease.
     pub(crate) fn new(lease: Option<Lease>, options: &SingletonOptions) -> Outcome<Self> {
-        // nginx and PHP-FPM stop at SIGQUIT, and Apache at SIGWINCH.
-        let stops = vec![Signal::INT, Signal::TERM, Signal::QUIT, Signal::WINCH];
         // A process group isn't empty until its orphans are reaped, which not every init does.
         if let Err(error) = set_child_subreaper(Some(getpid())) {
             tracing::warn!(%error, "failed to adopt the program's orphans");
         }
         let runtime = Builder::new_current_thread().enable_all().build()?;
         Ok(Self {
-            signals: runtime.block_on(async { Signals::new(stops, options.stop_signal) })?,
+            signals: runtime.block_on(async { Signals::new(options.stop_signal) })?,
             singleton: lease.map(|it| Singleton::new(it, options)).transpose()?,
             reaper: Reaper::default(),
             runtime,

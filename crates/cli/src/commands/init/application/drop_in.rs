@@ -3,17 +3,13 @@
 use super::choices::{Application, Layout, file_name};
 use super::unit::{CommandLine, DROP_IN, Unit};
 use crate::commands::init::systemd::{self, quote};
-use crate::flags::singleton::SIGNALS;
-use rustix::process::Signal;
+use crate::flags::singleton::{SIGNALS, USUAL_STOPS};
 
 const HELPER_SOCKET: &str = "/run/sqlrep-fuse.socket";
 const HELPER_UNITS: [&str; 2] = ["sqlrep-fuse.socket", "sqlrep-fuse@.service"];
 
 const HEADING: &str = "# Written by `sqlrep init --service`. Repeat that command after a change of the \
                        unit's commands.\n# `sqlrep init move-out` removes this file.";
-
-/// The signals at which a supervisor stops anyway.
-const USUAL_STOPS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::WINCH];
 
 fn name_of(service: &str) -> String {
     format!("{service}.service.d/{DROP_IN}")
