@@ -15,7 +15,7 @@ pub(crate) struct SourceFile {
 pub(crate) struct Tree {
     /// The project's root directory.
     pub(crate) root: PathBuf,
-    /// Every `.rs`, `.toml` and `.md` file outside `target*` and hidden directories, sorted by
+    /// Every `.rs`, `.toml` and `.md` file outside target and hidden directories, sorted by
     /// path.
     pub(crate) files: Vec<SourceFile>,
 }
@@ -91,6 +91,11 @@ impl<'a> Crate<'a> {
     }
 }
 
+/// Returns whether `name` is that of one of cargo's target directories, as in `.gitignore`.
+pub(crate) fn is_build_output(name: &str) -> bool {
+    name == "target" || name.starts_with("target-")
+}
+
 fn read_directory(root: &Path, directory: &Path, endings: &[&str], files: &mut Vec<SourceFile>) {
     let entries = fs::read_dir(directory).expect("failed to list a project directory");
     for entry in entries {
@@ -101,8 +106,7 @@ fn read_directory(root: &Path, directory: &Path, endings: &[&str], files: &mut V
             .to_string_lossy()
             .into_owned();
         if path.is_dir() {
-            let is_ours = !name.starts_with("target");
-            if is_ours && !name.starts_with('.') {
+            if !is_build_output(&name) && !name.starts_with('.') {
                 read_directory(root, &path, endings, files);
             }
         } else if endings.iter().any(|end| name.ends_with(end)) {

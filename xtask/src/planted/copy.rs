@@ -2,6 +2,7 @@
 //! cargo rebuilds only what changed.
 
 use super::patch::Patch;
+use crate::tree::is_build_output;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -101,8 +102,7 @@ impl Copy {
 
 /// Returns whether an entry is copied. Build output and version control data are not.
 fn is_copied(name: &str) -> bool {
-    let is_output = name == "target" || name.starts_with("target-");
-    !is_output && (!name.starts_with('.') || HIDDEN.contains(&name))
+    !is_build_output(name) && (!name.starts_with('.') || HIDDEN.contains(&name))
 }
 
 fn names(directory: &Path) -> Result<BTreeSet<String>, String> {
