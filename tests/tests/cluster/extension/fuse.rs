@@ -12,6 +12,7 @@ use serde_json::json;
 use sqlrep_launcher::{Process, Signal, clean_command};
 use sqlrep_pages_wire::Marker;
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -344,7 +345,9 @@ fn a_copy_with_the_size_from_stat_is_complete_or_fails() {
 fn the_command_gets_signals_and_decides_the_exit_code() {
     let cluster = Mounted::start(&[]);
     assert_eq!(run_under_mount(&cluster, 0, "exit 42").code, Some(42));
-    assert_eq!(run_under_mount(&cluster, 0, "kill -9 $$").code, None);
+    let mut killed = mount_command(&cluster.marker(0), &path_on(&cluster, 0));
+    killed.args(["--", "sh", "-c", "kill -9 $$"]);
+    assert_eq!(killed.output().unwrap().status.signal(), Some(9));
     let wait = "while :; do sleep 0.1; done";
     let signaled = format!("trap 'exit 9' HUP; kill -HUP $PPID; {wait}");
     // The tests may run under `nohup`.
