@@ -23,8 +23,13 @@ impl<M: StateMachine> Membership<M> {
     /// Returns whether the cluster still has the membership of its first log entry, with only this
     /// node at its present address. A join, a move and a recovery each append another membership.
     fn is_sole_founder(&self) -> bool {
-        let members_at = self.state.metadata.borrow().members_at;
-        let members = self.raft.members().peers;
+        // Raft uses a membership once it is appended, but its position is known once it is applied.
+        let current = self.raft.members();
+        let members_at = {
+            let applied = self.state.metadata.borrow();
+            applied.members_at.filter(|_| applied.members == current)
+        };
+        let members = current.peers;
         let config = self.config.borrow();
         let (Some(known), Some(config)) = (members.get(&self.state.node), &*config) else {
             return false;
