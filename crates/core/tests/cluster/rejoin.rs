@@ -122,3 +122,73 @@ async fn a_new_node_forms_its_cluster_after_the_wait() {
         assert!((WAIT..2 * SECOND).contains(&since.elapsed()));
     }
 }
+
+/// Starts node 1 alone at `at`, where it receives `calls`.
+async fn start_called(
+    cluster: &mut Cluster,
+    at: Peer,
+    calls: &[MemberCall],
+    machine: List,
+    log: &FaultyLog,
+) -> (Member<List>, bootstrap::JoinTask) {
+    let mut parts = cluster.parts(1, Arc::new(machine), MemoryLog::default());
+    parts.log = Arc::new(log.clone());
+    parts.directory = at.directory;
+    parts.transport = Arc::new(Called(
+        cluster.network.plug_at(node(1), &at),
+        calls.to_vec(),
+    ));
+    parts.genesis.as_mut().unwrap().settings = Bytes::from_static(b"same");
+    let started = cluster.start_parts(parts, MemoryLog::default()).await;
+    let member = started.member.clone();
+    let alone = BootstrapPlan {
+        own: (node(1), at),
+        ..plan(1, &[], None)
+    };
+    let joining = member.clone();
+    let joining = tokio::spawn(async move { joining.join_or_bootstrap(alone).await });
+    (member, joining)
+}
+
+/// Rule 54: with a slow disk, the new address is in the log long before it is applied.
+#[tokio::test(start_paused = true)]
+async fn a_single_node_that_is_moving_is_never_claimed_by_another_cluster() {
+    let mut cluster = Cluster::empty();
+    let log = FaultyLog::default();
+    let old = peer(1, 1);
+    let call = MemberCall {
+        caller: node(2),
+        cluster: ClusterId(u64::MAX),
+        expected: node(1),
+    };
+    let machine = List::new(cluster.style);
+    let (_, joining) = start_called(&mut cluster, old.clone(), &[], machine, &log).await;
+    joining.await.unwrap().unwrap();
+    cluster.node(1).send("a").await.unwrap();
+    let stop = async |cluster: &mut Cluster| {
+        let stopped = cluster.take(1);
+        stopped.member.stop().await;
+        List::on(cluster.style, stopped.machine.durable_state())
+    };
+
+    // At the address where it formed its cluster, the call counts.
+    let machine = stop(&mut cluster).await;
+    let (member, joining) = start_called(&mut cluster, old.clone(), &[call], machine, &log).await;
+    joining.await.unwrap().unwrap();
+    member.catch_up(10 * SECOND).await.unwrap();
+    assert!(member.claim_on_sole_founder().is_some());
+
+    let machine = stop(&mut cluster).await;
+    log.sync_ms.store(100, std::sync::atomic::Ordering::SeqCst);
+    let new = Peer {
+        raft: "elsewhere".to_owned(),
+        ..old
+    };
+    let (member, joining) = start_called(&mut cluster, new.clone(), &[call], machine, &log).await;
+    for _ in 0..1000 {
+        assert_eq!(member.claim_on_sole_founder(), None);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    joining.await.unwrap().unwrap();
+    assert_eq!(member.status().members[&node(1)].peer, new);
+}
