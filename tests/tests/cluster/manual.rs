@@ -200,15 +200,21 @@ impl Terminal {
                 .unwrap();
             }
         }
-        if !failures.is_empty() {
-            let (_, logs) = self.execute("tail -n 20 *.log 2>/dev/null");
-            panic!("{path}:\n{failures}\n{logs}");
-        }
+        assert!(failures.is_empty(), "{path}:\n{failures}");
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
+        // After a timeout the terminal is busy, so another shell reads the logs.
+        if std::thread::panicking() {
+            let mut tail = Command::new("sh");
+            tail.args(["-c", "tail -v -n 20 *.log"]);
+            match tail.current_dir(self.directory.path()).output() {
+                Ok(logs) => println!("{}", String::from_utf8_lossy(&logs.stdout)),
+                Err(error) => println!("failed to read the logs: {error}"),
+            }
+        }
         // If Bash has already exited, its trap has killed the process group.
         if self.bash.try_wait().unwrap().is_none() {
             kill_process_group(Pid::from_child(&self.bash), Signal::KILL).unwrap();
