@@ -2,6 +2,9 @@
 //!
 //! SQLite runs a pragma itself wherever possible, so that the result describes its real state. If
 //! the extension provides a result, SQLite uses that result as the name of the column too.
+//!
+//! `locking_mode=EXCLUSIVE` still applies to the other files of a connection that has attached a
+//! mount. Before SQLite 3.39, the program must set it with `PRAGMA main.locking_mode`.
 
 use std::cell::Cell;
 

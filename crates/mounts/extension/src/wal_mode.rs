@@ -14,6 +14,10 @@
 //! | WAL exists? | The connection leaves WAL mode. | no |
 //!
 //! SQLite uses that size only to decide to delete the WAL file, and then requests the size again.
+//!
+//! The mode belongs to one mount. A database that is moved in keeps its mode, and any other new
+//! mount reports `delete`, even if another machine has set the mode. Leaving WAL mode doesn't
+//! require other connections to close.
 
 use std::cell::Cell;
 use std::fs::{self, File};

@@ -1,4 +1,7 @@
 //! Translates FUSE requests into calls of the views.
+//!
+//! Once the daemon has ended, SQLite's open connections fail with `locking protocol` or `disk I/O
+//! error`, and new ones with `unable to open database file`.
 
 use std::ffi::OsStr;
 use std::io;

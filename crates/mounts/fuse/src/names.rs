@@ -1,4 +1,7 @@
 //! The names and inode numbers of the file system.
+//!
+//! A program that resolves the link itself can give several connections the same name. It can then
+//! get `SQLITE_CANTOPEN` if it opens its first connections at the same time.
 
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;

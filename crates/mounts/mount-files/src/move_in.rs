@@ -4,6 +4,12 @@
 //! Invariant: the file is renamed, never deleted or overwritten, and it contains all transactions
 //! of its write-ahead log by then. It gets its name back unless the cluster has loaded it. The path
 //! always exists, because a program would otherwise create a new database there.
+//!
+//! A node may report that it is ready during a move into a named database, but it serves no mount
+//! until that move has ended.
+//!
+//! Unless the node owns the file or has `CAP_LEASE`, it can miss an idle connection. If that
+//! connection later writes to the renamed file, the node reports `mount_lost`.
 
 use super::admission::{POLL_INTERVAL, admit, named_cluster};
 use super::files::is_displaced;

@@ -3,6 +3,9 @@
 //! inotify reports every way of copying except `mmap`, whatever the program is linked with. It
 //! doesn't identify the reader, so sqlrep's own reads must not count: the library maps the marker,
 //! and the node reads it only after a change and then discards the event.
+//!
+//! A copy also goes unnoticed if it is made from another machine, from a snapshot, or while the
+//! node isn't serving the mount.
 
 use sqlrep_user_file::{Version, version};
 use std::fs;

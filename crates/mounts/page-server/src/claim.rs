@@ -1,4 +1,8 @@
 //! A connection's claim on the cluster's writer, which ends when the client's time is up.
+//!
+//! A client that is suspended in the queue still gets its turn, and keeps the writer like an idle
+//! one. A client whose time is up learns that from its next report of work. If anything else has
+//! been written by then, its transaction fails when SQLite next writes a page.
 
 use super::chain::Chain;
 use super::hold_client::{HoldClient, Wait};

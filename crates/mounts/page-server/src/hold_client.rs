@@ -3,6 +3,8 @@
 //!
 //! A transaction that has had the writer *reclaims* it from a new leader, which delays all other
 //! writes for a moment. Any write that came first would make the transaction's commit fail.
+//!
+//! A transaction also keeps the writer if the connection to the leader is reset, even in COMMIT.
 
 use super::holds::LEASE;
 use super::state::Mounts;

@@ -3,6 +3,8 @@
 //!
 //! Invariant: the writer is passed from client to client for at most [`PASSING_TIME`]. The next
 //! client then joins the end of the leader's queue, so other nodes and HTTP clients get their turn.
+//!
+//! The leader knows only of the line's position, so `sqlrep activity` shows only its first client.
 
 use super::chain::{Chain, Left};
 use super::hold_client::HoldClient;

@@ -3,6 +3,10 @@
 //! The commit and rollback hooks don't run for a transaction that has only read, and applications
 //! use the callback of `sqlite3_trace_v2` themselves. The deprecated profile callback has a place
 //! of its own, and runs after each statement.
+//!
+//! A program that calls `sqlite3_profile` or `sqlite3_trace` itself keeps its callbacks, so such a
+//! transaction keeps the writer until its cursors are closed. Only a preloaded library sees those
+//! calls. A library that was loaded in code disables both callbacks instead.
 
 use std::ffi::c_int;
 use std::ptr;
