@@ -59,7 +59,7 @@ pub use sqlrep_disk::SharedFile;
 pub use sqlrep_engine::inline::mark_client_thread;
 pub use sqlrep_engine::peer::JoinAuthorizer;
 pub use sqlrep_engine::session::SESSIONS_MAX;
-pub use sqlrep_engine::settings::{BACKUP_RETENTION, ClusterSettings, Difference};
+pub use sqlrep_engine::settings::{BACKUP_RETENTION, ClusterSettings, Difference, SERVICES};
 pub use sqlrep_engine::{
     Failure, Mode, NodeError, QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX, listen_remedy,
 };

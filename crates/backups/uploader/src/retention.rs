@@ -48,7 +48,7 @@ impl RetentionChanges {
         let Some(longest) = base.max(minimum).filter(|it| Some(*it) != current) else {
             return Ok(());
         };
-        self.peers.check_members_support_retention()?;
+        self.peers.check_no_member_ignores(BACKUP_RETENTION)?;
         settings.backup_retention = Some(longest);
         let changed = member.change_settings(from, settings.encode().into(), STEP_MAX);
         changed.await.map_err(|error| error.to_string())?;

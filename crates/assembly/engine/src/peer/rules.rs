@@ -73,13 +73,14 @@ impl Peers {
         Ok(proposals.map(Retention).max())
     }
 
-    /// Fails if a member is known to ignore the cluster's retention. A member that is down must not
-    /// delay a restore or its backup, and the handshake rejects it later if it lacks support.
-    pub fn check_members_support_retention(&self) -> Result<(), String> {
+    /// Fails if a member is known to ignore `setting`, which came with the cluster's retention. A
+    /// member that is down must not delay a restore or its backup, and the handshake rejects it
+    /// later if it lacks support for that retention.
+    pub fn check_no_member_ignores(&self, setting: &str) -> Result<(), String> {
         let old = self.members_where(|peer| peer.is_some_and(|peer| !peer.retention));
         match old.first() {
             Some(node) => Err(format!(
-                "node {} runs an earlier release, which has no {BACKUP_RETENTION}; upgrade it first",
+                "node {} runs an earlier release, which has no {setting}; upgrade it first",
                 node.name()
             )),
             None => Ok(()),

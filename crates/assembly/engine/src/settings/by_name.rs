@@ -2,6 +2,7 @@
 
 use super::cluster::{ClusterSettings, DEFAULT_ALIASES};
 use super::retention::BACKUP_RETENTION;
+use super::services::{SERVICES, check_services};
 use super::switches::{
     CHANGE_FEED, DATABASES, DRIVER_FOREIGN_KEYS, DROP_KEEPS_ROWS, KEY_EXPIRY, LOCAL_TIME,
     PIPELINED, VOTERS, WRITERS_WAIT, switch_rules,
@@ -78,6 +79,7 @@ impl ClusterSettings {
             (VOTERS, self.voters.to_string()),
             (DEFAULT_ALIASES, self.default_aliases.clone()),
             (BACKUP_RETENTION, retention.unwrap_or_default()),
+            (SERVICES, self.services.clone()),
         ];
         all.extend(others.map(|(name, value)| (name.to_owned(), value)));
         all
@@ -149,6 +151,7 @@ impl ClusterSettings {
             VOTERS => self.voters = parse_voters(text)?,
             DATABASES => self.databases = parse_switch(name, text)?,
             DEFAULT_ALIASES => self.default_aliases = check_aliases(text.to_owned())?,
+            SERVICES => self.services = check_services(text)?,
             // The output of `describe` is valid input.
             BACKUP_RETENTION if text.is_empty() && self.backup_retention.is_none() => {}
             BACKUP_RETENTION => self.backup_retention = Some(text.parse()?),

@@ -85,6 +85,9 @@ pub struct ClusterSettings {
     /// The retention of the continuous backup. Nothing expires until the members have chosen it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_retention: Option<Retention>,
+    /// The set-up of the applications' services, which `sqlrep init` gives to further machines.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub services: String,
     /// The progress of loading the initial data. Users can neither see nor change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_data: Option<Record>,
@@ -132,6 +135,7 @@ impl Default for ClusterSettings {
             databases: false,
             default_aliases: String::new(),
             backup_retention: None,
+            services: String::new(),
             initial_data: None,
             singletons: BTreeMap::new(),
             overruled: Vec::new(),

@@ -10,7 +10,9 @@ use super::admin_error;
 use crate::NodeError;
 use crate::directory::{Identity, IdentityWriter};
 use sqlrep_engine::peer::Peers;
-use sqlrep_engine::settings::{ClusterSettings, DEFAULT_ALIASES, SWITCHES, SharedSettings, Values};
+use sqlrep_engine::settings::{
+    BACKUP_RETENTION, ClusterSettings, DEFAULT_ALIASES, SERVICES, SWITCHES, SharedSettings, Values,
+};
 use sqlrep_service::AdminError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -73,9 +75,13 @@ impl SettingsChanges {
         }
         if current.backup_retention.is_none() && changed.backup_retention.is_some() {
             let checked = match current.is_loading() {
-                true => self.peers.check_members_support_retention(),
+                true => self.peers.check_no_member_ignores(BACKUP_RETENTION),
                 false => self.peers.survey_retention(wait_max).await.map(drop),
             };
+            checked.map_err(AdminError::Rejected)?;
+        }
+        if changed.services != current.services {
+            let checked = self.peers.check_no_member_ignores(SERVICES);
             checked.map_err(AdminError::Rejected)?;
         }
         if !differences.is_empty() {
