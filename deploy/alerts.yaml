@@ -118,9 +118,8 @@ groups:
           summary: "{{ $labels.instance }} has lost its mount's marker or rejects it; see /status"
       - alert: SqlrepUnreplicatedFile
         expr: sqlrep_problem{kind="unreplicated_file"} == 1
-        for: 5m
         annotations:
-          summary: "{{ $labels.instance }} has an unreplicated database by a mount; see /status"
+          summary: "{{ $labels.instance }} has a database that isn't replicated; see /status"
       - alert: SqlrepMountUnused
         expr: sqlrep_problem{kind="mount_unused"} == 1
         for: 5m
@@ -128,9 +127,20 @@ groups:
           summary: "the application on {{ $labels.instance }} hasn't opened its mount; see /status"
       - alert: SqlrepApplicationStopped
         expr: sqlrep_problem{kind="application_stopped"} == 1
-        for: 5m
         annotations:
-          summary: "the application on {{ $labels.instance }} isn't running under sqlrep; start it"
+          summary: "an application on {{ $labels.instance }} isn't running under sqlrep; start it"
+      - alert: SqlrepApplicationFailing
+        expr: sqlrep_problem{kind="application_failing"} == 1
+        annotations:
+          summary: "an application on {{ $labels.instance }} doesn't keep running; see its log"
+      - alert: SqlrepPortUnreachable
+        expr: sqlrep_problem{kind="port_unreachable"} == 1
+        annotations:
+          summary: "{{ $labels.instance }} can't reach the port of an application; see /status"
+      - alert: SqlrepTakeoverBlocked
+        expr: sqlrep_problem{kind="takeover_blocked"} == 1
+        annotations:
+          summary: "{{ $labels.instance }} couldn't start an application; see /status"
       - alert: SqlrepDatabaseNearLimit
         expr: sqlrep_problem{kind="database_near_limit"} == 1
         for: 5m

@@ -244,8 +244,7 @@ impl Client {
         self.with_link(|link| link.receive(soon()))
     }
 
-    /// Like [`call_once`](Self::call_once), but leaves the response to the caller.
-    #[cfg(not(shared_library))]
+    /// Makes one attempt to send such a request, and leaves the response to the caller.
     pub(crate) fn send_once(mut self, request: &Opening) -> Result<std::os::unix::net::UnixStream> {
         let mut frame = Vec::new();
         request.encode(&mut frame);

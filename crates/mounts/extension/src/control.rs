@@ -5,9 +5,9 @@
 )]
 
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use sqlrep_pages_wire::opening::{Application, OPENED, Opening};
+use sqlrep_pages_wire::opening::{Application, OPENED, Opening, Troubles};
 use sqlrep_pages_wire::singleton::{Reply, Request};
 use sqlrep_pages_wire::{Marker, Response, commit_time};
 
@@ -55,6 +55,16 @@ pub fn report_application(marker: Marker, report: Application) -> Result<bool> {
     match Client::new(marker, 0).call_once(&Opening::Application(report))? {
         Response::Failed(failure) => Err(failure.into()),
         response => Ok(matches!(response, Response::Status(text) if text == OPENED)),
+    }
+}
+
+/// Makes one attempt to report a supervisor's troubles. Returns the ordinary databases that its
+/// programs have reported to write.
+pub fn report_troubles(marker: Marker, troubles: Troubles) -> Result<Vec<PathBuf>> {
+    match Client::new(marker, 0).call_once(&Opening::Troubles(troubles))? {
+        Response::Failed(failure) => Err(failure.into()),
+        Response::Status(text) => Ok(text.split_terminator('\0').map(PathBuf::from).collect()),
+        _ => Ok(Vec::new()),
     }
 }
 

@@ -20,8 +20,8 @@ use crate::{markers, sleep};
 use exclusive::Exclusion;
 
 pub use crate::control::{
-    check_served, create_database, denied, import, notify, report_application, send_request,
-    supervise,
+    check_served, create_database, denied, import, notify, report_application, report_troubles,
+    send_request, supervise,
 };
 #[cfg(target_os = "linux")]
 pub use crate::ffi::child::{DescriptorLimits, kill_group_on_close, run_unprivileged};

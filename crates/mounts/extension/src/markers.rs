@@ -51,6 +51,11 @@ fn resolve(path: &Path) -> PathBuf {
     }
 }
 
+/// Returns the first path that the variable listed when the library was preloaded.
+pub(crate) fn first_listed() -> Option<&'static Path> {
+    Some(LISTED_AT_LOAD.get()?.first()?)
+}
+
 pub(crate) fn is_listed(path: &Path) -> bool {
     let now = listed_now();
     let mut listed = LISTED_AT_LOAD.get().into_iter().flatten().chain(&now);

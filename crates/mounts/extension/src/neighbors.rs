@@ -1,4 +1,8 @@
-//! Ordinary databases in a mount's directory, which an operator may believe to be replicated.
+//! Ordinary databases that a program writes, and that an operator may believe to be replicated.
+//!
+//! One in a mount's directory causes a warning. Each is also reported to the first listed mount,
+//! whose node passes it on to the program's supervisor. Only the library sees a file that is open
+//! for a moment, as in a PHP request, and only the supervisor knows whether it is declared local.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -6,13 +10,69 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use crate::{process, warnings};
+use sqlrep_pages_wire::opening::Opening;
+
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::{markers, process, warnings};
 
 /// Maximum number of directories whose search result a process remembers.
 const DIRECTORIES_MAX: usize = 1024;
 
+/// Maximum number of reported files that a process remembers.
+const REPORTED_MAX: usize = 4096;
+
+/// What happens at the first write to an open ordinary database.
+pub(crate) struct Neighbor {
+    path: PathBuf,
+    warning: Option<String>,
+}
+
+impl Neighbor {
+    /// Returns `None` if a write to `path` needs neither a warning nor a report.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let warning = warning(path);
+        (warning.is_some() || unreported_to(path).is_some()).then(|| Self {
+            path: path.to_owned(),
+            warning,
+        })
+    }
+
+    pub(crate) fn on_write(&self) {
+        if let Some(warning) = &self.warning {
+            warnings::print_once(warning);
+        }
+        let Some(mount) = unreported_to(&self.path) else {
+            return;
+        };
+        // A node that is restarting hears of the file when it is opened again.
+        if let Err(Error::Unavailable(_)) = report(mount, &self.path) {
+            return;
+        }
+        let reported = &mut process::lock().reported;
+        if reported.len() == REPORTED_MAX {
+            reported.clear();
+        }
+        reported.insert(self.path.clone());
+    }
+}
+
+/// Returns the mount that has yet to hear of `path`, if there is one.
+fn unreported_to(path: &Path) -> Option<&'static Path> {
+    markers::first_listed().filter(|_| !process::lock().reported.contains(path))
+}
+
+fn report(mount: &Path, path: &Path) -> Result<()> {
+    // Closing any other file could drop the process's locks on it.
+    let contents = markers::read_unnoticed(mount).unwrap_or_default();
+    let client = Client::new(markers::parse(mount, &contents)?, 0);
+    // The write doesn't wait for the response.
+    let written = Opening::Written(path.to_string_lossy().into_owned());
+    client.send_once(&written).map(drop)
+}
+
 /// Returns the warning for a write to the ordinary database `path`, if it needs one.
-pub(crate) fn warning(path: &Path) -> Option<String> {
+fn warning(path: &Path) -> Option<String> {
     let directory = path.parent().filter(|_| warnings::are_enabled())?;
     let mount = mount_in(directory)?;
     Some(format!(

@@ -36,6 +36,8 @@ pub(crate) struct Process {
     pub directories: BTreeMap<PathBuf, Option<PathBuf>>,
     /// The warnings that have been printed.
     pub warnings: BTreeSet<String>,
+    /// The ordinary databases that the node has been told about.
+    pub reported: BTreeSet<PathBuf>,
     /// The addresses of the files whose first write is awaited, each with that of its watch.
     pub watches: BTreeMap<usize, usize>,
     /// The open sockets.
@@ -53,6 +55,7 @@ static PROCESS: Mutex<Process> = Mutex::new(Process {
     recent: VecDeque::new(),
     directories: BTreeMap::new(),
     warnings: BTreeSet::new(),
+    reported: BTreeSet::new(),
     watches: BTreeMap::new(),
     sockets: Vec::new(),
     markers: BTreeMap::new(),

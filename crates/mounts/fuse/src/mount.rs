@@ -28,6 +28,7 @@ use crate::volume::Volume;
 
 /// A mounted file system, which serves one cluster. The process must not open the database itself.
 /// Dropping it detaches the file system, whose open connections work until the process exits.
+/// A start removes the mount that a killed daemon has left.
 pub struct Mount {
     _attachment: Attachment,
     session: JoinHandle<io::Result<()>>,

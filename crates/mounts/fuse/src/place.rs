@@ -112,6 +112,15 @@ impl Place {
         };
         let directory = directory.canonicalize();
         let path = (directory.map_err(|error| MountError::path(path, error))?).join(name);
+        let linked_home = home_of(&path);
+        if local_directory.is_none() && linked_home.parent() != path.parent() {
+            let why = format!(
+                "its link leads into a local directory; for a service, use `sqlrep exec SERVICE -- \
+                 COMMAND`, and otherwise add --local-dir {}",
+                linked_home.parent().unwrap_or(&linked_home).display()
+            );
+            return Err(MountError::path(&path, why));
+        }
         let (home, target) = match local_directory {
             Some(directory) => {
                 let failed = |error| MountError::path(directory, error);

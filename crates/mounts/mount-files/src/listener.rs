@@ -173,7 +173,9 @@ impl Mounts {
                 false => files.marker_path().to_owned(),
             };
             let listed = listed.display().to_string();
-            options.record = source.list(listed, mount.database.clone(), mount.application.clone());
+            let application = mount.application.clone();
+            let application = application.map(|name| (name, mount.application_revision));
+            options.record = source.list(listed, mount.database.clone(), application);
             let listener = UnixListener::from_std(listener).map_err(failed)?;
             let (sender, sockets) = mpsc::channel(1);
             let marker = WatchedMarker::new(mount, files.clone(), node, sender)?;

@@ -39,6 +39,8 @@ pub struct Mount {
     pub chains: bool,
     /// The name of the application whose supervisor must report to this mount.
     pub application: Option<String>,
+    /// The revision of that application's set-up on this machine.
+    pub application_revision: u64,
 }
 
 /// The mounts of a server, and the options of that server which concern them.
@@ -86,6 +88,7 @@ impl Mount {
             moves_in: false,
             chains: false,
             application: None,
+            application_revision: 0,
         }
     }
 

@@ -146,6 +146,17 @@ async fn serve_once(
                 return Ok(Some(Response::Status(OPENED.to_owned()).into()));
             }
         }
+        Opening::Troubles(troubles) => {
+            if let Some(record) = &mount.options.record {
+                record.report_troubles(troubles);
+                return Ok(Some(Response::Status(record.take_written()).into()));
+            }
+        }
+        Opening::Written(path) => {
+            if let Some(record) = &mount.options.record {
+                record.note_written(path);
+            }
+        }
         // A database that is being served exists.
         Opening::Create => {}
         // The commits of such a library carry no generation, and would bypass a singleton's fence.

@@ -79,6 +79,7 @@ mod service;
 mod shared_cache;
 mod socket;
 mod space;
+mod starts;
 mod state;
 mod supervisors;
 mod unreplicated;

@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use crate::chain::{AnyRequest, AnyResponse, Undecided};
 use crate::directory::{self, OpenMode};
 use crate::hashes::{BLOCK_PAGES, HashRequest};
-use crate::opening::{Application, Opening};
+use crate::opening::{Application, Opening, Troubles};
 use crate::singleton::{self, Action, Incumbent, Reply, Watch};
 use crate::work::Work;
 use crate::{
@@ -362,6 +362,8 @@ impl Message for Opening {
             Self::Unreplicated { directory, problem } => frame!(out, 15, directory, problem),
             Self::Create => frame!(out, 16),
             Self::Application(it) => frame!(out, 22, it.path, it.running_ms, it.has_opened),
+            Self::Troubles(it) => frame!(out, 25, it.failure, it.obstacle, it.port),
+            Self::Written(path) => frame!(out, 26, path),
         }
     }
 
@@ -390,6 +392,12 @@ impl Message for Opening {
                 running_ms: Field::take(input)?,
                 has_opened: Field::take(input)?,
             }),
+            25 => Self::Troubles(Troubles {
+                failure: Field::take(input)?,
+                obstacle: Field::take(input)?,
+                port: Field::take(input)?,
+            }),
+            26 => Self::Written(Field::take(input)?),
             _ => {
                 return match Request::decode(body)? {
                     Request::Hello(hello) => Ok(Self::Earlier(hello)),

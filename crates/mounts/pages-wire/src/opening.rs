@@ -25,6 +25,12 @@ pub enum Opening {
     /// Reports the state of a mount's application. The response is the status [`OPENED`] if the
     /// mount has had a connection since the program started, and otherwise an empty status.
     Application(Application),
+    /// Reports what is wrong with that application. The response is a status with the paths of the
+    /// [`Written`](Self::Written) messages since the last response, each followed by a NUL.
+    Troubles(Troubles),
+    /// Reports that a program of the mount's application writes the ordinary database at this path.
+    /// The response is an empty status.
+    Written(String),
 }
 
 /// The response to [`Opening::Application`] for a program that has opened its mount.
@@ -39,6 +45,17 @@ pub struct Application {
     pub running_ms: Option<u64>,
     /// Whether an earlier response was [`OPENED`]. A node forgets that when it restarts.
     pub has_opened: bool,
+}
+
+/// What a supervisor has found wrong. Each text completes a sentence about the application.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Troubles {
+    /// Why the program doesn't keep running here.
+    pub failure: Option<String>,
+    /// Why the program couldn't start here.
+    pub obstacle: Option<String>,
+    /// Why clients can't be forwarded to the program.
+    pub port: Option<String>,
 }
 
 #[cfg(test)]
@@ -113,6 +130,15 @@ pub(crate) mod tests {
             &Opening::Application(application),
             &[&[22], text, &[1], seven, &[1]].concat(),
         );
+        let troubles = Troubles {
+            obstacle: Some("a".to_owned()),
+            ..Troubles::default()
+        };
+        check(
+            &Opening::Troubles(troubles),
+            &[&[25, 0, 1], text, &[0]].concat(),
+        );
+        check(&Opening::Written("a".to_owned()), &[&[26], text].concat());
         check(&Reply::Granted(7), &[&[139], seven].concat());
         check(&Reply::Taken("a".to_owned()), &[&[140], text].concat());
         check(&Reply::Ended, &[141]);

@@ -89,19 +89,10 @@ impl Search {
     }
 
     fn examine(&mut self, entry: &DirEntry) -> io::Result<Option<PathBuf>> {
-        let (path, name) = (entry.path(), entry.file_name());
-        let (relative, name) = (
-            path.strip_prefix(&self.root).unwrap_or(&path),
-            name.to_string_lossy(),
-        );
-        let is_own = [MOVED, IMPORTED, REPLACED]
-            .iter()
-            .any(|it| name.ends_with(it))
-            || name.starts_with(".sqlrep")
-            || (name.starts_with('.') && name.ends_with("-fuse"))
-            || self.own.contains(&path);
-        let is_local = |it: &Pattern| it.matches_path(relative) || Path::new(it.as_str()) == path;
-        if is_own || self.local.iter().any(is_local) {
+        let path = entry.path();
+        let relative = path.strip_prefix(&self.root).unwrap_or(&path);
+        let is_own = has_own_name(&path) || self.own.contains(&path);
+        if is_own || is_listed(&self.local, &self.root, &path) {
             return Ok(None);
         }
         let kind = entry.file_type()?;
@@ -112,26 +103,66 @@ impl Search {
         if kind.is_dir() && self.open.len() < depth_max && !is_in_data_directory(&path) {
             self.open.push(fs::read_dir(&path)?);
         }
-        let bytes = if kind.is_file() {
-            entry.metadata()?.len()
-        } else {
-            0
-        };
-        if bytes == 0 || bytes % PAGE_BYTES_MIN != 0 || Marker::guard_path(&path).exists() {
-            return Ok(None);
-        }
-        let counts = match open_for_reading(&path) {
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                USUAL_SUFFIXES.iter().any(|it| name.ends_with(it))
-            }
-            // In a mounted directory, an export is waiting for its import like any other file.
-            file => {
-                is_database(&mut file?)?
-                    && (origin::of(&path).is_none() || (self.is_mounted && self.open.len() == 1))
-            }
-        };
+        // In a mounted directory, an export is waiting for its import like any other file.
+        let counts_exports = self.is_mounted && self.open.len() == 1;
+        let counts = kind.is_file()
+            && is_ordinary(&path, entry.metadata()?.len(), counts_exports)?
+            && !is_declared_local(&path);
         Ok(counts.then(|| relative.to_owned()))
     }
+}
+
+fn has_own_name(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    [MOVED, IMPORTED, REPLACED]
+        .iter()
+        .any(|it| name.ends_with(it))
+        || name.starts_with(".sqlrep")
+        || (name.starts_with('.') && name.ends_with("-fuse"))
+}
+
+/// Returns whether one of the patterns in the list of `directory` matches `path`.
+fn is_listed(patterns: &[Pattern], directory: &Path, path: &Path) -> bool {
+    let relative = path.strip_prefix(directory).unwrap_or(path);
+    (patterns.iter()).any(|it| it.matches_path(relative) || Path::new(it.as_str()) == path)
+}
+
+/// Returns whether the list of a directory above `path` names it, or a directory in between.
+fn is_declared_local(path: &Path) -> bool {
+    path.ancestors().skip(1).any(|directory| {
+        // A list that can't be read declares nothing, so its files are reported.
+        let patterns = read_patterns(&directory.join(LOCAL_LIST)).unwrap_or_default();
+        let mut below = path.ancestors().take_while(|it| *it != directory);
+        below.any(|it| is_listed(&patterns, directory, it))
+    })
+}
+
+/// Returns whether the regular file at `path`, which has this size, is a database of a program.
+fn is_ordinary(path: &Path, bytes: u64, counts_exports: bool) -> io::Result<bool> {
+    if bytes == 0 || bytes % PAGE_BYTES_MIN != 0 || Marker::guard_path(path).exists() {
+        return Ok(false);
+    }
+    Ok(match open_for_reading(path) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            let name = path.to_string_lossy();
+            USUAL_SUFFIXES.iter().any(|it| name.ends_with(it))
+        }
+        file => is_database(&mut file?)? && (counts_exports || origin::of(path).is_none()),
+    })
+}
+
+/// Returns whether `path` is an ordinary database that isn't declared local.
+pub fn is_undeclared(path: &Path) -> bool {
+    let found = path.symlink_metadata().ok().filter(fs::Metadata::is_file);
+    found.is_some_and(|found| is_ordinary(path, found.len(), false).unwrap_or(false))
+        && !has_own_name(path)
+        && !is_declared_local(path)
+}
+
+/// Returns whether the [`Watch`] of `mount` reaches `path`.
+pub fn is_near(mount: &Path, path: &Path) -> bool {
+    let root = mount.with_file_name("").canonicalize();
+    root.is_ok_and(|root| path.ancestors().take(DEPTH_MAX + 1).any(|it| it == root))
 }
 
 impl Iterator for Search {
@@ -166,8 +197,16 @@ pub struct Watch {
 impl Watch {
     /// Returns one watch for each directory that has one of the `mounts`.
     pub fn of<'a>(mounts: impl Iterator<Item = &'a Path>, own: &[PathBuf]) -> Vec<Self> {
-        let roots = BTreeSet::from_iter(mounts.filter_map(Path::parent));
-        // A nested directory with a mount has its own watch, and its own list of local files.
+        Self::in_directories(mounts.filter_map(Path::parent), own)
+    }
+
+    /// Returns one watch for each of the `directories`.
+    pub fn in_directories<'a>(
+        directories: impl Iterator<Item = &'a Path>,
+        own: &[PathBuf],
+    ) -> Vec<Self> {
+        let roots = BTreeSet::from_iter(directories);
+        // A nested directory has its own watch, and its own list of local files.
         let own = Vec::from_iter(roots.iter().map(PathBuf::from).chain(own.iter().cloned()));
         let watch = |root: &Path| Self {
             root: root.to_owned(),
@@ -225,7 +264,10 @@ fn describe(search: &Search, files: &[&PathBuf]) -> Option<String> {
                  under `sqlrep run`; a file in a subdirectory, or of a program with its own \
                  SQLite, needs a mount of its own"
         }
-        false => "correct the path of the mount, or give each file its own with --mount-database",
+        false => {
+            "correct the path of the mount, or give each file its own with --mount-database, or \
+             for a service with `sqlrep init --service NAME --mount FILE`"
+        }
     };
     (!files.is_empty()).then(|| {
         format!(
@@ -287,6 +329,28 @@ mod tests {
         }
         fs::write(root.join(LOCAL_LIST), "[").unwrap();
         assert!(Search::new(root, &[]).is_err_and(|it| it.to_string().contains("invalid line")));
+    }
+
+    #[test]
+    fn a_file_is_declared_local_in_any_directory_above_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        let path = root.join("cache/app/a.db");
+        assert!(!is_undeclared(&path));
+        create(root, "cache/app/a.db");
+        assert!(is_undeclared(&path));
+        for (list, line) in [
+            ("cache/app", "*.db"),
+            ("cache", "app/"),
+            ("", "cache/app/a.db"),
+        ] {
+            let list = root.join(list).join(LOCAL_LIST);
+            fs::write(&list, line).unwrap();
+            assert!(!is_undeclared(&path), "{line}");
+            assert_eq!(found(root), "");
+            fs::write(&list, "other").unwrap();
+            assert!(is_undeclared(&path), "{line}");
+        }
     }
 
     #[test]

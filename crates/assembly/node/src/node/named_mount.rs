@@ -56,13 +56,14 @@ impl NamedMounts {
         }
     }
 
-    /// Adds a mount to the node's status. Returns `None` if the node has stopped.
+    /// Adds a mount to the node's status, with the name of its application and the revision of
+    /// that application's set-up. Returns `None` if the node has stopped.
     #[must_use]
     pub fn list(
         &self,
         path: String,
         database: Option<String>,
-        application: Option<String>,
+        application: Option<(String, u64)>,
     ) -> Option<Arc<MountRecord>> {
         let node = self.service.upgrade()?;
         Some(node.extras.mounts.listing.add(path, database, application))

@@ -253,7 +253,9 @@ impl Monitor for NodeService {
         others.extend(guarded.map(|closed| ProblemKind::BackupFailing.with(closed.to_string())));
         others.extend(self.secrets.problems());
         others.extend(self.extras.mounts.unreplicated.problems());
-        others.extend(self.extras.mounts.listing.problems());
+        let settings = self.database.storage.settings.get();
+        let revision_of = |name: &str| settings.service_revision(name);
+        others.extend(self.extras.mounts.listing.problems(revision_of));
         if raft.leader == Some(raft.node) {
             others.extend(self.near_limit());
         }

@@ -1,4 +1,4 @@
-//! Prints a warning at the first write to a file of the VFS below.
+//! Notices the first write to a file of the VFS below.
 //!
 //! Until then, the file has a copy of its table of methods in which two entries are replaced. A VFS
 //! above, such as PROJ's, may copy that table again, so the table doesn't identify the watch.
@@ -8,7 +8,8 @@ use std::ptr;
 
 use super::catching;
 use super::types::{self, File, IoMethods, Pointer};
-use crate::{process, warnings};
+use crate::neighbors::Neighbor;
+use crate::process;
 
 #[repr(C)]
 struct Watch {
@@ -16,13 +17,13 @@ struct Watch {
     /// The methods of versions 2 and 3.
     later_methods: [Pointer; 6],
     original: *const IoMethods,
-    warning: String,
+    neighbor: Neighbor,
 }
 
 /// # Safety
 ///
 /// `file` must be open, and not in use.
-pub(super) unsafe fn watch(file: *mut File, warning: String) {
+pub(super) unsafe fn watch(file: *mut File, neighbor: Neighbor) {
     let address = file.addr();
     // SAFETY: Guaranteed by the caller.
     let file = unsafe { &mut *file };
@@ -47,7 +48,7 @@ pub(super) unsafe fn watch(file: *mut File, warning: String) {
         },
         later_methods,
         original,
-        warning,
+        neighbor,
     };
     let watch = Box::into_raw(Box::new(watch));
     file.methods = watch.cast();
@@ -93,9 +94,9 @@ unsafe extern "C" fn write(file: *mut File, bytes: *const u8, length: c_int, off
     };
     // SAFETY: The watch is valid.
     let Watch {
-        original, warning, ..
+        original, neighbor, ..
     } = unsafe { &*watch };
-    catching(false, || warnings::print_once(warning));
+    catching((), || neighbor.on_write());
     // SAFETY: The table is valid while the file is open.
     let write = unsafe { (**original).write };
     // SAFETY: The file is open.

@@ -375,7 +375,7 @@ impl Opening<'_> {
         Ok(self.install(Box::new(database), flags))
     }
 
-    /// Arranges for a warning if the open file belongs to an ordinary database beside a mount.
+    /// Arranges to notice a write if the open file belongs to an ordinary database.
     fn watch_neighbor(&self) {
         let name = self.path.as_os_str().as_bytes();
         let kinds = types::OPEN_MAIN_DB | types::OPEN_WAL;
@@ -386,10 +386,10 @@ impl Opening<'_> {
         };
         if let Some(database) = database.map(OsStr::from_bytes)
             && self.methods().is_some_and(|methods| !file::is_own(methods))
-            && let Some(warning) = neighbors::warning(Path::new(database))
+            && let Some(neighbor) = neighbors::Neighbor::of(Path::new(database))
         {
             // SAFETY: The file has just been opened.
-            unsafe { first_write::watch(self.file, warning) };
+            unsafe { first_write::watch(self.file, neighbor) };
         }
     }
 

@@ -60,7 +60,7 @@ pub struct MountStatus {
 /// The application of a mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplicationStatus {
-    /// The value of `--mount-application`.
+    /// The name of its service.
     pub name: String,
     /// Its state on the mount's machine.
     pub state: ApplicationState,
