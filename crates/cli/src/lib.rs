@@ -7,7 +7,9 @@
 //! | --- | --- |
 //! | `command_line` | The list of commands, and the help |
 //! | `commands` | The arguments and the work of each command |
-//! | `supervisor` | Runs the program of `sqlrep mount` or of a singleton |
+//! | `supervisor` | Runs the program of `sqlrep mount` or of a singleton, or steers a service |
+//! | `services` | The set-up of the applications' services |
+//! | `systemd` | Units, and `systemctl` |
 //! | `client` | Selects a node, logs in and sends requests |
 //! | `output` | Results, messages, progress and logs |
 //! | `flags` | Flags and types of values that several commands share |
@@ -22,10 +24,12 @@ mod commands;
 mod exit;
 mod flags;
 mod output;
+mod services;
 #[cfg(test)]
 mod source_commit;
 #[cfg(target_os = "linux")]
 mod supervisor;
+mod systemd;
 
 #[doc(hidden)]
 pub use commands::node::set_page_release;
@@ -36,8 +40,8 @@ use command_line::arguments::{Command, Program};
 use command_line::{flag_order, help};
 use commands::{
     activity, backups, bench, changes, check, cluster, copy_binary, db, files, health, init,
-    library, mount, node, nodes, package_files, password, recover, rqlited, settings, shell,
-    status, users,
+    library, mount, node, nodes, package_files, password, recover, rqlited, service, settings,
+    shell, status, users,
 };
 use output::{logging, usage};
 use sqlrep_disk::descriptors;
@@ -90,6 +94,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Rqlited { words } => rqlited::run(&words, Program::command),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Run(arguments) => library::run(&arguments),
+        Command::Exec(arguments) => service::exec(&arguments),
         Command::Library(arguments) => library::library(&arguments),
         Command::Mount(arguments) => mount::run(&arguments),
         Command::Health(arguments) => health::run(&arguments),
@@ -119,6 +124,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Version => {
             output::terminal::print_result(Ok::<_, String>(Program::command().render_version()))
         }
+        Command::Companion(arguments) => service::companion(&arguments),
         Command::FuseHelper { local_dir } => mount::run_helper(&local_dir),
         Command::PackageFiles { share } => {
             package_files::run(usage::configure(help::complete(Program::command())), &share)

@@ -65,3 +65,4 @@ pub use sqlrep_mount_files::Mount;
 pub use sqlrep_node::{Mode, NodeOptions, Profile};
 pub use sqlrep_pages_wire::{BeginMode, Level as MountReads};
 pub use sqlrep_webhook::Webhook;
+pub use systemd::notify_systemd;

@@ -34,7 +34,7 @@ async fn report_start(admin: &dyn Admin, socket: &OsStr) -> io::Result<()> {
         let health = admin.health(false, HEALTH_MAX).await;
         let message = if health.leader_contact.is_ok() {
             if health.store && health.database.is_ok() {
-                return send(socket, "READY=1\nSTATUS=");
+                return notify_systemd(socket, "READY=1\nSTATUS=");
             }
             had_leader = Instant::now();
             "STATUS=catching up, or loading the initial data"
@@ -44,13 +44,18 @@ async fn report_start(admin: &dyn Admin, socket: &OsStr) -> io::Result<()> {
             "READY=1\nSTATUS=waiting for other nodes"
         };
         if std::mem::replace(&mut sent, message) != message {
-            send(socket, message)?;
+            notify_systemd(socket, message)?;
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-fn send(socket: &OsStr, message: &str) -> io::Result<()> {
+/// Sends one message to the socket in `NOTIFY_SOCKET`.
+///
+/// # Errors
+///
+/// Fails if the socket doesn't accept it.
+pub fn notify_systemd(socket: &OsStr, message: &str) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     #[cfg(target_os = "linux")]
     if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {

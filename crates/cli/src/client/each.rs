@@ -10,6 +10,7 @@ use sqlrep_access::matches_any;
 use sqlrep_env::Lock;
 use sqlrep_server::Signals;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -89,12 +90,30 @@ impl Each {
         if names.is_empty() {
             return Err("--except leaves no database".to_owned());
         }
-        Ok(Selection {
+        Ok(self.select_names(client, names))
+    }
+
+    /// Selects the databases that the nodes have mounted for a service.
+    pub(crate) fn select_service(&self, client: Client, name: &str) -> Result<Selection, String> {
+        let all = client.limited().json("/v1/mounts");
+        let all = all.map_err(|error| format!("failed to list the mounts: {error}"))?;
+        let mounts = all["mounts"].as_array().into_iter().flatten();
+        let own = mounts.filter(|mount| mount["application"]["name"] == name);
+        let databases = own.map(|mount| mount["database"].as_str().unwrap_or(DEFAULT_DATABASE));
+        let names = BTreeSet::from_iter(databases.map(str::to_owned));
+        if names.is_empty() {
+            return Err(format!("no node has a service {name}; see sqlrep status"));
+        }
+        Ok(self.select_names(client, names.into_iter().collect()))
+    }
+
+    fn select_names(&self, client: Client, names: Vec<String>) -> Selection {
+        Selection {
             client,
             names,
             jobs: self.jobs,
             is_interrupted: Arc::default(),
-        })
+        }
     }
 }
 

@@ -55,6 +55,11 @@ pub(crate) enum Command {
     Cluster(ClusterArguments),
     /// Run a program whose SQLite opens the databases that a node has mounted
     Run(RunArguments),
+    /// Run a command with the user, the environment and the databases of a service
+    ///
+    /// The service may be stopped. For a singleton that runs on another machine, the command fails
+    /// and names that machine.
+    Exec(crate::commands::service::ExecArguments),
     /// Write libsqlrep, the SQLite extension for mounts, and print its path
     Library(LibraryArguments),
     /// Provide a node's mounted database as a file for any SQLite, through FUSE
@@ -130,6 +135,9 @@ pub(crate) enum Command {
     },
     /// Print the version
     Version,
+    /// Start and stop a service, from the units that `sqlrep init` has written for it
+    #[command(hide = true)]
+    Companion(crate::commands::service::CompanionArguments),
     /// Mount for the daemon of `sqlrep mount --helper`, whose connection is the standard input
     #[command(hide = true)]
     FuseHelper { local_dir: std::path::PathBuf },

@@ -30,6 +30,7 @@ pub(crate) mod package_files;
 pub(crate) mod password;
 pub(crate) mod recover;
 pub(crate) mod rqlited;
+pub(crate) mod service;
 pub(crate) mod settings;
 pub(crate) mod shell;
 pub(crate) mod status;

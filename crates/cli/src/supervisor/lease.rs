@@ -1,5 +1,7 @@
 //! Obtains and renews the lease of a singleton through a mount's socket. The rules are those of
 //! `docs/internals/decisions/0010-singletons.md`.
+//!
+//! If the node rejects the first attempt, the set-up is wrong, and a supervisor exits with code 1.
 
 mod caller;
 
@@ -35,10 +37,30 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Time for which a release is retried, as during a change of the leader.
 const RELEASE_MAX: Duration = Duration::from_secs(1);
 
+/// An age that no supervisor has, and that puts a standby at the end of the line.
+const LAST_AGE: Duration = Duration::from_secs(1 << 32);
+
+/// The place of a standby, as of a time. The youngest is the first to take over.
+#[derive(Clone, Copy)]
+pub(super) enum Place {
+    First(Instant),
+    /// After a failure. It precedes only those that fail later, so each machine gets its turn.
+    Last(Instant),
+}
+
+impl Place {
+    fn age(self) -> Duration {
+        match self {
+            Self::First(since) => since.elapsed(),
+            Self::Last(since) => LAST_AGE.saturating_sub(since.elapsed()),
+        }
+    }
+}
+
 pub(crate) struct Lease {
     caller: Caller,
     clock: Arc<dyn Clock>,
-    started: Instant,
+    place: Cell<Place>,
     /// Where the program accepts connections.
     address: Cell<Option<SocketAddr>>,
     view: watch::Sender<View>,
@@ -76,6 +98,10 @@ pub(super) struct View {
     pub(super) active: Option<Active>,
     /// Whether this supervisor has the lease or could take it over, according to its last request.
     pub(super) is_ready: bool,
+    /// The node of the last other instance.
+    pub(super) other_node: String,
+    /// Why the last attempt to stand by has failed, until one succeeds.
+    pub(super) obstacle: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,13 +129,29 @@ impl Lease {
         Ok(Self {
             caller: Caller::new(name, env.entropy.next(), mounts),
             clock: env.clock,
-            started: Instant::now(),
+            place: Cell::new(Place::First(Instant::now())),
             address: Cell::new(None),
             view: watch::Sender::default(),
             may_hold: Cell::new(false),
             has_worked: Cell::new(false),
             said: RefCell::default(),
         })
+    }
+
+    /// Makes every error a reason to wait, for a process that reports it instead of exiting.
+    pub(super) fn never_give_up(&self) {
+        self.has_worked.set(true);
+    }
+
+    pub(super) fn set_place(&self, place: Place) {
+        self.place.set(place);
+    }
+
+    /// Prepares for standing by after a release, which has barred the former holder from the line.
+    pub(super) fn rejoin(&self) {
+        self.caller.holder.set(Env::real().entropy.next());
+        self.may_hold.set(false);
+        self.said.take();
     }
 
     fn now(&self) -> Deadline {
@@ -154,15 +196,19 @@ impl Lease {
             }
         };
         self.say(&format!("waiting for the database: {why}"));
+        self.show(|view| view.obstacle = Some(why));
         sleep(PAUSE).await;
         Ok(())
     }
 
-    /// Waits for the node, and returns its advertised Raft address.
+    /// Waits for the node and its leader, and returns its advertised Raft address.
     pub(super) async fn node_address(&self) -> Result<String, String> {
         loop {
             let error = match self.caller.ask(Action::Locate).await {
-                Ok(Reply::Located(address)) => return Ok(address),
+                Ok(Reply::Located(address)) => {
+                    self.show(|view| view.obstacle = None);
+                    return Ok(address);
+                }
                 Ok(other) => unexpected(&other),
                 Err(error) => error,
             };
@@ -184,6 +230,9 @@ impl Lease {
         self.view.send_if_modified(|view| {
             let before = view.clone();
             change(view);
+            if view.is_ready {
+                view.obstacle = None;
+            }
             *view != before
         });
     }
@@ -191,6 +240,9 @@ impl Lease {
     fn show_other(&self, other: Option<&Incumbent>) {
         self.show(|view| {
             let known = view.active.take();
+            if let Some(other) = other {
+                view.other_node.clone_from(&other.node);
+            }
             view.active = other.map(|it| {
                 // A new leader may have yet to hear the address.
                 let same = known.filter(|known| known.generation == it.generation);
@@ -251,7 +303,7 @@ impl Lease {
     async fn wait_for_turn(&self) -> Result<(), Error> {
         let mut waits = false;
         loop {
-            let age_ms = u64::try_from(self.started.elapsed().as_millis()).ok();
+            let age_ms = u64::try_from(self.place.get().age().as_millis()).ok();
             let watch = Watch {
                 age_ms,
                 waits,

@@ -3,7 +3,13 @@
 //!
 //! The main thread handles signals, children and the lease. A second thread serves clients and
 //! health checks, so that their load can't delay a renewal or a deadline.
+//!
+//! At a terminal, a program without a lease stays in the foreground group. Ctrl-C can then reach it
+//! twice, and it isn't killed when its supervisor is.
+//!
+//! The [`companion`] does the same for a service that systemd runs, without being its parent.
 
+pub(crate) mod companion;
 mod deadline;
 mod ending;
 mod events;
@@ -20,7 +26,8 @@ mod subject;
 pub(crate) use ending::Ending;
 pub(crate) use lease::Lease;
 pub(crate) use program::check_program;
-pub(crate) use reporter::Reporter;
+pub(crate) use reporter::{Processes, Reporter};
+pub(crate) use signal::stop_requested;
 
 use crate::flags::singleton::SingletonOptions;
 use events::{Events, Signals};

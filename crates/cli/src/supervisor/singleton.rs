@@ -81,15 +81,12 @@ impl Singleton {
         ending
     }
 
-    /// Sets the program's address for other machines, and returns that for this one.
+    /// Returns the program's address on this machine.
     async fn register(&self) -> Outcome<Option<SocketAddr>> {
-        let Some(forward) = &self.forward else {
-            return Ok(None);
-        };
-        let node = self.lease.node_address().await?;
-        let address = forward::program_address(forward, &node).await?;
-        self.lease.register(address);
-        Ok(Some(forward::on_this_machine(address)?))
+        match &self.forward {
+            Some(forward) => Ok(Some(forward::register(forward, &self.lease).await?)),
+            None => Ok(None),
+        }
     }
 
     async fn take_turns(

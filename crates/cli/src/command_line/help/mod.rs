@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["cluster", "init", "node", "rqlited"]),
     (
         "Connect applications",
-        &["run", "mount", "library", "health", "copy-binary"],
+        &["exec", "run", "mount", "library", "health", "copy-binary"],
     ),
     (
         "Work with data",

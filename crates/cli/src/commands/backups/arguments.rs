@@ -129,6 +129,12 @@ pub(crate) struct RestoreArguments {
     #[arg(short = 'o', long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
 
+    /// Restore all databases of this service on this machine, into the directory in -o
+    #[arg(long, value_name = "NAME", value_parser = crate::services::parse_service,
+          requires = "output",
+          conflicts_with_all = ["database", "txid", "raft_index", "follow", "json"])]
+    pub(crate) service: Option<String>,
+
     /// Restore the state immediately after this transaction, given as 16 hexadecimal digits.
     /// Default: the newest state
     #[arg(long, value_name = "TXID", value_parser = txid)]

@@ -1,8 +1,8 @@
 //! What a command knows from its machine: environment variables, and the backup and credentials
 //! that `sqlrep init` has set up.
 
-use super::environment_file;
 use super::key::read_key;
+use crate::systemd::environment_file;
 use sqlrep_access::read_text;
 use sqlrep_backup::{BackupError, BackupKey, Destination};
 use std::collections::BTreeMap;

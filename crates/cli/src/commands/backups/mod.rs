@@ -7,7 +7,6 @@ mod arguments;
 mod databases;
 mod discovery;
 mod duplicates;
-mod environment_file;
 mod follow;
 mod followed;
 mod health;

@@ -7,12 +7,14 @@ use super::time::time;
 use super::{
     block_on, follow, list, local_error, named, os_error, overwrite, report_error, resolve,
 };
+use crate::client::profile::SYSTEM_DIRECTORY;
 use crate::commands::files;
 use crate::exit::Exit;
 use crate::output::logging::{self, LogFormat};
 use crate::output::readable::Units;
 use crate::output::terminal::{self, escape_control};
 use crate::output::waiting;
+use crate::services::Records;
 use clap::ValueEnum;
 use jiff::Timestamp;
 use serde_json::json;
@@ -22,6 +24,7 @@ use sqlrep_backup::{
 };
 use sqlrep_env::Env;
 use sqlrep_server::{Mount, Signals};
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -30,12 +33,37 @@ use std::path::Path;
 pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
     let restored = match arguments.follow {
         true => run_restore(arguments),
-        false => waiting::show("restoring", || run_restore(arguments)),
+        false => waiting::show("restoring", || match &arguments.service {
+            Some(service) => restore_service(arguments, service),
+            None => run_restore(arguments),
+        }),
     };
     match restored {
         Ok(text) => terminal::print_result(Ok::<_, String>(text)),
         Err(exit) => exit,
     }
+}
+
+/// Restores each database of a service to a file with the name that it has for the application.
+fn restore_service(arguments: &RestoreArguments, service: &str) -> Result<String, Exit> {
+    let directory = arguments.address.dir.as_deref();
+    let found = Records::read(directory.unwrap_or(Path::new(SYSTEM_DIRECTORY)))
+        .and_then(|records| Ok(records.require(service)?.application.clone()));
+    let application = found.map_err(|why| {
+        terminal::error(why);
+        Exit::Failed
+    })?;
+    let into = arguments.output.clone().unwrap_or_default();
+    let mut text = String::new();
+    for file in &application.files {
+        let mut one = arguments.clone();
+        let database = application.database(file);
+        one.address.database = Some(database.unwrap_or_else(|| DEFAULT_DATABASE.to_owned()));
+        one.output = file.file_name().map(|name| into.join(name));
+        // The operator must learn which files exist, although a later one fails.
+        text += &run_restore(&one).inspect_err(|_| terminal::note(&text))?;
+    }
+    Ok(text)
 }
 
 fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {

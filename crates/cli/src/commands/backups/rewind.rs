@@ -42,6 +42,11 @@ pub(crate) struct RewindArguments {
     #[arg(long, value_name = "TXID", value_parser = txid_or_empty, conflicts_with = "each")]
     txid: Option<Txid>,
 
+    /// Return all databases of this service to the time in --to
+    #[arg(long, value_name = "NAME", value_parser = crate::services::parse_service,
+          conflicts_with_all = ["txid", "each", "database"])]
+    service: Option<String>,
+
     /// Don't ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -68,7 +73,7 @@ pub(crate) fn run(arguments: &RewindArguments) -> Exit {
         return exit_code(Err(format!("{time} is in the future; check the time zone")));
     }
     match arguments.node.client() {
-        Ok(client) if arguments.each.is_given() => {
+        Ok(client) if arguments.each.is_given() || arguments.service.is_some() => {
             exit_code(rewind_each(&client.unlimited(), arguments))
         }
         Ok(client) => terminal::print_result(rewind(&client.unlimited(), arguments)),
@@ -78,9 +83,14 @@ pub(crate) fn run(arguments: &RewindArguments) -> Exit {
 
 fn rewind_each(client: &Client, arguments: &RewindArguments) -> Result<(), String> {
     let time = arguments.to.ok_or("--each needs --to")?;
-    let selection = arguments.each.select(client.clone())?;
+    let selection = match &arguments.service {
+        Some(service) => arguments.each.select_service(client.clone(), service)?,
+        None => arguments.each.select(client.clone())?,
+    };
     let plans = plan_each(&selection, arguments)?;
-    note_left_alone(client, |name| plans.contains_key(name));
+    if arguments.service.is_none() {
+        note_left_alone(client, |name| plans.contains_key(name));
+    }
     if !arguments.yes {
         confirm(&format!(
             "This returns {} databases at {} to their states before {time:.3}, and discards \
@@ -120,11 +130,12 @@ fn plan_each(
             Ok(())
         },
     );
+    let remedy = match arguments.service {
+        Some(_) => "name each in --database".to_owned(),
+        None => format!("add {}", exceptions.join(" ")),
+    };
     planned.map_err(|why| {
-        format!(
-            "{why}, so none was rewound; to rewind only the others, add {}",
-            exceptions.join(" ")
-        )
+        format!("{why}, so none was rewound; to rewind only the others, {remedy}")
     })?;
     Ok(plans)
 }

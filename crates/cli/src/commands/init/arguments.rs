@@ -6,18 +6,19 @@ use crate::client::profile::SYSTEM_DIRECTORY;
 use crate::commands::node::{HTTP_PORT, Mode, RAFT_PORT};
 use crate::flags::address::Address;
 use crate::flags::units::Period;
+use crate::services::{parse_service, parse_unit};
 use clap::{ArgGroup, Args, Subcommand};
 use std::path::{Path, PathBuf};
 
 /// Flags of `sqlrep init`.
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true,
-    group(ArgGroup::new("cluster").args(["join", "restore"])))]
+    group(ArgGroup::new("cluster").args(["join", "restore"])),
+    group(ArgGroup::new("application").args(["service", "mount"]).multiple(true)))]
 pub(crate) struct InitArguments {
     /// Name or IP address at which clients and other nodes reach this machine. The default port of
     /// HTTPS is 4001. Default: with --join, the IP address that leads to that node
-    #[arg(long, value_name = "HOST[:PORT]", required_unless_present_any = ["cluster", "mount", "secret"],
-          visible_aliases = ["addr", "http-addr"],
+    #[arg(long, value_name = "HOST[:PORT]", visible_aliases = ["addr", "http-addr"],
           value_parser = |text: &str| with_port(text, HTTP_PORT))]
     pub(super) address: Option<Address>,
 
@@ -45,8 +46,7 @@ pub(crate) struct InitArguments {
     #[arg(long)]
     pub(super) mode: Option<Mode>,
 
-    /// The cluster's file cluster-secret, or - for standard input. Without --join and --restore, it
-    /// adds its service to a configured machine
+    /// The cluster's file cluster-secret, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub(super) secret: Option<PathBuf>,
 
@@ -78,40 +78,26 @@ pub(crate) struct InitArguments {
     pub(super) renewal: Option<Renewal>,
 }
 
-impl ApplicationArguments {
-    /// Returns the flags with the values of `former` in place of the omitted ones.
-    pub(super) fn or(&self, former: &Self) -> Self {
-        let singleton = self.singleton.or(former.singleton);
-        let fuse = self.fuse.or(former.fuse);
-        // These two no longer apply if the command changes one of the choices above.
-        let port = former.port.filter(|_| singleton != Some(false));
-        let begin = former.mount_begin.clone().filter(|_| fuse != Some(true));
-        Self {
-            singleton,
-            fuse,
-            port: self.port.or(port),
-            mount_user: self.mount_user.clone().or(former.mount_user.clone()),
-            mount_begin: self.mount_begin.clone().or(begin),
-            ..self.clone()
-        }
-    }
-}
-
 const APPLICATION: &str = "Application";
 
 /// The flags that describe the application on this machine.
 #[derive(Args, Clone, Debug)]
 pub(super) struct ApplicationArguments {
-    /// Start this systemd service under sqlrep, here and on the machines that join. Default: the
-    /// one in --secret, or none
-    #[arg(long, value_name = "NAME", requires = "mount", value_parser = parse_service,
-          help_heading = APPLICATION)]
+    /// Add or change this systemd service, whose omitted flags keep their values. Default: set up
+    /// all services of the cluster
+    #[arg(long, value_name = "NAME", value_parser = parse_service, help_heading = APPLICATION)]
     pub(super) service: Option<String>,
 
     /// Path at which the application opens its database. An existing file moves into the cluster.
     /// With --service, repeat the flag for each file. Default: none
     #[arg(long, value_name = "FILE", help_heading = APPLICATION)]
     pub(super) mount: Vec<PathBuf>,
+
+    /// A timer or a further unit that uses the service's databases. Repeat the flag for each, or
+    /// give it an empty value for none
+    #[arg(long, value_name = "UNIT", requires = "service", help_heading = APPLICATION,
+          value_parser = parse_unit_or_none)]
+    pub(super) unit: Vec<String>,
 
     /// Whether the service runs on one machine at a time, instead of on all. Default: true
     #[arg(long, value_name = "BOOL", requires = "service", num_args = 0..=1,
@@ -123,36 +109,33 @@ pub(super) struct ApplicationArguments {
           default_missing_value = "true", help_heading = APPLICATION)]
     pub(super) fuse: Option<bool>,
 
-    /// The singleton's port, to which every machine then forwards its port 4080. Default: none
+    /// The singleton's port, to which every machine forwards port 4080, or the next one that is
+    /// free. Default: none
     #[arg(long, requires = "service", value_parser = clap::value_parser!(u16).range(1..),
           help_heading = APPLICATION)]
     pub(super) port: Option<u16>,
 
-    /// Omit the service in --secret, for a machine that runs only a node
+    /// Omit the cluster's services, for a machine that runs only a node
     #[arg(long, requires = "secret", conflicts_with = "service", help_heading = APPLICATION)]
     pub(super) no_service: bool,
 
     /// Unix user of the application. Without --service, its group gets access. Default: the
     /// service's user, or else the node's
-    #[arg(long, value_name = "USER", requires = "mount", help_heading = APPLICATION)]
+    #[arg(long, value_name = "USER", requires = "application", help_heading = APPLICATION)]
     pub(super) mount_user: Option<String>,
 
     /// When BEGIN takes the write lock. immediate avoids most lock errors. Default: immediate with
     /// --service, or else deferred
-    #[arg(long, value_name = "WHEN", requires = "mount",
+    #[arg(long, value_name = "WHEN", requires = "application",
           value_parser = ["deferred", "immediate"], help_heading = APPLICATION)]
     pub(super) mount_begin: Option<String>,
 }
 
-fn parse_service(text: &str) -> Result<String, &'static str> {
-    let name = text.strip_suffix(".service").unwrap_or(text);
-    if name.contains('@') {
-        return Err("an instance of a template isn't supported; give the application its own unit");
+fn parse_unit_or_none(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Ok(String::new()),
+        name => parse_unit(name),
     }
-    if name == "sqlrep" || name.starts_with('-') {
-        return Err("expected the name of the application's service");
-    }
-    crate::commands::mount::parse_singleton(name)
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -181,10 +164,14 @@ pub(super) enum Renewal {
         #[command(flatten)]
         place: Place,
     },
-    /// Give this machine's application its ordinary files and its original unit back
+    /// Give an application on this machine its ordinary files and its original unit back
     ///
     /// Stop the application on all machines first. The cluster keeps its data.
     MoveOut {
+        /// The service. Default: the only one
+        #[arg(long, value_name = "NAME", value_parser = parse_service)]
+        service: Option<String>,
+
         /// Directory of the configuration
         #[arg(long, value_name = "DIR", default_value = SYSTEM_DIRECTORY)]
         dir: PathBuf,
@@ -232,17 +219,23 @@ impl InitArguments {
         self.dir == Path::new(SYSTEM_DIRECTORY)
     }
 
-    /// Returns whether the flags would add an application to a configured machine.
+    /// Returns whether the flags concern only the applications of a configured machine.
     pub(super) fn is_addition(&self) -> bool {
-        let has_application = !self.application.mount.is_empty() || self.secret.is_some();
-        has_application && self.join.is_empty() && self.restore.is_none()
+        let flags = &self.application;
+        // With only the flags of a new node, the operator doesn't expect a configuration.
+        let is_for_node = self.address.is_some()
+            && flags.service.is_none()
+            && flags.mount.is_empty()
+            && self.secret.is_none();
+        self.join.is_empty() && self.restore.is_none() && !is_for_node
     }
 
     /// Rejects what only a configured machine may omit.
     pub(super) fn check_for_new_machine(&self) -> Result<(), &'static str> {
-        match (self.is_addition(), &self.secret, &self.address) {
+        let begins = self.join.is_empty() && self.restore.is_none();
+        match (begins, &self.secret, &self.address) {
             (true, Some(_), _) => Err("on a new machine, --secret needs --join or --restore"),
-            (true, None, None) => Err("a new machine needs --address"),
+            (true, None, None) => Err("a new machine needs --address, or --join and --secret"),
             _ => Ok(()),
         }
     }

@@ -1,73 +1,76 @@
 //! `sqlrep init` on a machine that already has a configuration.
 
-use super::application::{self, Application, Cluster, Member, Record, Setup};
+use super::application::{Applied, Cluster, Member, Setup, choose_services, store};
 use super::arguments::InitArguments;
 use super::config::{CONFIG, Config};
 use super::directories::Directories;
 use super::files::{absolute, read_file};
 use super::instruction::{first_start, instruct, is_member};
+use super::names::SECRET;
 use super::secret::ClusterSecret;
-use super::shared::{apply_flags, choose_application};
-use super::{compare, destination, identities, next_steps, renew, systemd};
+use super::shared::apply_flags;
+use super::{compare, destination, identities, next_steps, node_unit, renew};
 use crate::commands::node::FirstStart;
+use crate::services::{Application, Catalog, Records};
+use crate::systemd;
 use std::path::PathBuf;
 
-/// Adds an application to a configured machine, or sets its service up again.
-pub(super) fn add_application(arguments: &InitArguments) -> Result<String, String> {
+/// Adds or changes an application, or gives this machine the cluster's current services.
+pub(super) fn update_applications(arguments: &InitArguments) -> Result<String, String> {
     let directory = &arguments.dir;
     let mut config = Config::read(directory)?;
     let secret = (arguments.secret.as_ref())
         .map(|file| renew::read_own_secret(file, directory))
         .transpose()?;
     check_keeps_configuration(arguments, &config, secret.as_ref())?;
-    let former = Record::read(directory)?;
-    let flags = &arguments.application;
-    let mut application = match (
-        &secret,
-        former.as_ref().and_then(|it| it.application.as_ref()),
-    ) {
-        (Some(secret), _) => choose_application(arguments, secret)?,
-        (None, Some(former)) => Application::from_flags(&flags.or(&former.to_flags()))?,
-        (None, None) => Application::from_flags(flags)?,
-    };
-    if application.is_none() && flags.mount.is_empty() {
-        return Err(
-            "--secret has no service to add; give --join or --restore, or --service".into(),
-        );
-    }
-    application::check_addition(application.as_mut(), former.as_ref(), &config)?;
     let data = PathBuf::from(config.require("data-dir")?);
     let cluster = match FirstStart::read(&data)? {
         _ if is_member(&data)? => Cluster::Running(Box::new(Member::of(directory)?)),
         Some(first) if first.is_new_cluster() => Cluster::New,
         _ => Cluster::Foreign,
     };
+    let mut known = secret.map(|it| it.services).unwrap_or_default();
+    let own_secret = directory.join(SECRET);
+    if own_secret.exists() {
+        known.merge(ClusterSecret::read(&own_secret)?.services.entries());
+    }
+    if let Cluster::Running(member) = &cluster {
+        member.add_services_to(&mut known);
+    }
+
     let before = config.0.clone();
-    let setup = Setup::check(arguments, application, &mut config, &cluster)?;
-    let directories = Directories::of(arguments, &config)?;
-    let mut applied = setup
-        .ok_or("--mount is missing")?
-        .apply(&directories, &cluster)?;
-    let mut notes = directories.prepare()?;
+    let setup = Setup::check(arguments, known, &mut config, &cluster)?;
+    let catalog = setup.catalog.clone();
+    let is_change = setup.is_change;
+    let mut applied = setup.apply(arguments, &config, &cluster)?;
     if !applied.seeds.is_empty() {
-        instruct(&directories, &FirstStart::MoveIn(applied.seeds.clone()))?;
+        // A mount without a service isn't among the seeds of a later command.
+        if let Some(FirstStart::MoveIn(earlier)) = FirstStart::read(&data)? {
+            applied.seeds.extend(earlier);
+        }
+        let first = FirstStart::MoveIn(applied.seeds.iter().cloned().collect());
+        instruct(&Directories::of(arguments, &config)?, &first)?;
     }
-    if let Some(former) = former {
-        applied.record.keep_former_files(former);
-    }
-    applied.record.write(directory)?;
-    config.update(directory)?;
+    let has_changed = store::update(directory, &applied, || config.update(directory))?;
     if arguments.is_service() {
         systemd::reload()?;
     }
-    if applied.record.application.is_some() {
-        let application = applied.record.application.as_ref();
-        notes.extend(renew::store_application(directory, application)?);
+    applied
+        .notes
+        .extend(renew::store_services(directory, &catalog)?);
+    if has_changed || config.0 != before {
+        applied.notes.push(node_unit::restart(directory)?);
     }
-    if config.0 != before {
-        notes.push(systemd::restart_node(arguments.is_service())?);
+    for service in Records::read(directory)?.all() {
+        let name = &service.application.service;
+        if catalog.find(name).is_some_and(|it| it.is_removed) {
+            applied.notes.push(format!(
+                "{name} has moved out of the cluster, so run this here too:\n  \
+                 sqlrep init move-out --service {name}"
+            ));
+        }
     }
-    Ok(next_steps::after_addition(arguments, &applied, notes))
+    Ok(next_steps::after_addition(&applied, is_change))
 }
 
 /// Lets a configured machine that has lost its data join or rebuild its cluster.
@@ -77,15 +80,22 @@ pub(super) fn resume(arguments: &InitArguments) -> Result<String, String> {
         .map(|file| renew::read_own_secret(file, &arguments.dir))
         .transpose()?;
     let first = first_start(arguments, &config)?;
-    let own = Record::read(&arguments.dir)?.and_then(|it| it.application);
-    if first.is_new_cluster() || !has_same_mount(arguments, &config, own.as_ref())? {
+    let records = Records::read(&arguments.dir)?;
+    let mut own = Catalog::default();
+    own.merge(records.all().map(|it| &it.application));
+    if first.is_new_cluster() || !has_same_mount(arguments, &config, &own)? {
         return Err(configuration_exists(arguments));
     }
     check_keeps_configuration(arguments, &config, secret.as_ref())?;
     if let Some(secret) = secret {
-        if let Some(saved) = &secret.application
-            && !arguments.application.no_service
-            && !own.as_ref().is_some_and(|own| own.has_same_flags(saved))
+        let is_known = |saved: &&Application| {
+            let own = own.find(&saved.service);
+            own.is_some_and(|own| own.revision > saved.revision || own.has_same_choices(saved))
+        };
+        let flags = &arguments.application;
+        if let Some(saved) = secret.services.current().find(|it| !is_known(it))
+            && !flags.no_service
+            && flags.service.is_none()
         {
             return Err(format!(
                 "--secret sets up the service {} in another way than {} does; run sqlrep init \
@@ -99,7 +109,7 @@ pub(super) fn resume(arguments: &InitArguments) -> Result<String, String> {
     let key = config.get("backup-key").map(read_file).transpose()?;
     destination::check(&first, None, key.as_deref(), arguments.is_service())?;
     instruct(&Directories::of(arguments, &config)?, &first)?;
-    next_steps::after_setup(arguments, &config, None, Vec::new())
+    next_steps::after_setup(arguments, &config, &Applied::default())
 }
 
 fn configuration_exists(arguments: &InitArguments) -> String {
@@ -120,11 +130,12 @@ fn agrees(config: &Config, given: &[(&str, Option<String>)]) -> bool {
 fn has_same_mount(
     arguments: &InitArguments,
     config: &Config,
-    own: Option<&Application>,
+    own: &Catalog,
 ) -> Result<bool, String> {
     let flags = &arguments.application;
-    if let Some(given) = Application::from_flags(flags)? {
-        return Ok(own.is_some_and(|own| own.has_same_flags(&given)));
+    if let Some(service) = &flags.service {
+        // That fails if the flags differ.
+        return Ok(own.find(service).is_some() && choose_services(arguments, own, false).is_ok());
     }
     let mount = flags.mount.first().map(|it| absolute(it)).transpose()?;
     let mode = flags.mount_user.as_ref().map(|_| "0660".to_owned());

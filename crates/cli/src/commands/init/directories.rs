@@ -2,36 +2,26 @@
 
 use super::arguments::InitArguments;
 use super::config::Config;
-use super::files::failed;
-use super::systemd::{self, quote};
+use super::files::{absolute, failed};
+use super::node_unit::{HIDDEN, USER};
+use super::unit_files;
+use crate::services::{Layout, look_up};
+use crate::systemd::{self, quote};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-const SERVICE_USER: &str = "sqlrep";
-
-/// What `deploy/sqlrep.service` lets the node write to, and what it hides.
+/// What `deploy/sqlrep.service` lets the node write to.
 const WRITABLE: [&str; 3] = ["/var/lib/sqlrep", "/run/sqlrep", "/srv"];
-const HIDDEN: [&str; 4] = ["/home", "/root", "/tmp", "/var/tmp"];
 
 const DROP_IN: &str = "sqlrep.service.d/init.conf";
-
-/// Returns a user's ID and primary group. `id` also knows the users of a directory service.
-pub(super) fn look_up(name: &str) -> Result<(u32, u32), String> {
-    let id = |flag: &str| {
-        let output = Command::new("id").args([flag, "--", name]).output();
-        let output = output.map_err(|error| format!("failed to run id: {error}"))?;
-        let number = String::from_utf8_lossy(&output.stdout).trim().parse();
-        number.map_err(|_| format!("this machine has no user {name:?}"))
-    };
-    Ok((id("-u")?, id("-g")?))
-}
 
 /// The directories of a configuration.
 pub(super) struct Directories {
     pub(super) data: PathBuf,
     mount: Option<PathBuf>,
+    /// The directory of all services, if there are any.
+    services: Option<PathBuf>,
     backup: Option<PathBuf>,
     /// The user and group of the service, if root configures it. A container may lack them.
     pub(super) service: Option<(u32, u32)>,
@@ -43,7 +33,9 @@ impl Directories {
         let backup = config
             .get("backup")
             .map(|url| url.trim_start_matches("file://"));
+        let services = Layout::root(absolute(&arguments.dir)?.as_ref());
         Ok(Self {
+            services: config.get("services").map(|_| services),
             data: config.require("data-dir")?.into(),
             mount: config
                 .get("mount")
@@ -52,7 +44,7 @@ impl Directories {
             backup: backup
                 .filter(|it| it.starts_with('/') && !it.contains(['?', '%']))
                 .map(Into::into),
-            service: is_for_service.then(|| look_up(SERVICE_USER).ok()).flatten(),
+            service: is_for_service.then(|| look_up(USER).ok()).flatten(),
         })
     }
 
@@ -84,7 +76,7 @@ impl Directories {
                 ));
             } else if self.service.is_some() {
                 notes.push(format!(
-                    "Without --mount-user, only {SERVICE_USER} and root can open the mount."
+                    "Without --mount-user, only {USER} and root can open the mount."
                 ));
             }
         }
@@ -99,7 +91,7 @@ impl Directories {
         for path in [&self.data].into_iter().chain(&self.backup) {
             self.create(path)?;
         }
-        self.open_sandbox()
+        self.write_drop_in()
     }
 
     /// The setgid bit gives the mount's files the application's group.
@@ -120,12 +112,37 @@ impl Directories {
         self.hand_over(directory, Some(group), found.mode() & 0o7 | 0o2770)
     }
 
-    /// Lets the service write outside its usual directories. Returns a note for each hidden one.
-    fn open_sandbox(&self) -> Result<Vec<String>, String> {
-        let (mut lines, mut notes) = (Vec::new(), Vec::new());
+    /// Makes the node wait for the file systems of its directories, which `nofail` can delay.
+    fn ordering(&self) -> Result<Vec<String>, String> {
+        let mut lines = vec!["[Unit]\n".to_owned()];
+        let required = [&self.data].into_iter().chain(&self.mount);
+        for path in required.chain(&self.services) {
+            lines.push(format!(
+                "RequiresMountsFor={}\n",
+                quote(&path.to_string_lossy())
+            ));
+        }
+        // A node also works without its backup. `WantsMountsFor=` needs systemd 256.
+        if let Some(backup) = self.backup.as_ref().filter(|_| systemd::is_running()) {
+            let paths = Vec::from_iter(backup.ancestors().filter_map(Path::to_str));
+            let words = [&["--path", "--suffix=mount"], &paths[..]].concat();
+            lines.push(format!(
+                "After={}",
+                systemd::output_of("systemd-escape", &words)?
+            ));
+        }
+        Ok(lines)
+    }
+
+    /// Lets the node write outside its usual directories. Returns a note for each hidden one.
+    fn write_drop_in(&self) -> Result<Vec<String>, String> {
+        let mut lines = self.ordering()?;
+        lines.push("[Service]\n".to_owned());
+        let mut notes = Vec::new();
         for path in [&self.data]
             .into_iter()
             .chain(&self.mount)
+            .chain(&self.services)
             .chain(&self.backup)
         {
             let text = path.display().to_string();
@@ -137,10 +154,7 @@ impl Directories {
                 lines.push(format!("ReadWritePaths={}\n", quote(&format!("-{text}"))));
             }
         }
-        if !lines.is_empty() {
-            let text = format!("[Service]\n{}", lines.concat());
-            systemd::install(DROP_IN, &text)?;
-        }
+        unit_files::install(DROP_IN, &lines.concat())?;
         Ok(notes)
     }
 }

@@ -113,6 +113,12 @@ pub(super) fn replace(path: &Path, text: &str) -> Result<(), String> {
     write().map_err(|error| format!("failed to write {}: {error}", path.display()))
 }
 
+/// Like [`replace`], for a file that every user may read.
+pub(super) fn replace_public(path: &Path, text: &str) -> Result<(), String> {
+    replace(path, text)?;
+    fs::set_permissions(path, Permissions::from_mode(0o644)).map_err(failed(path))
+}
+
 fn fill(
     mut file: &fs::File,
     text: &str,

@@ -1,7 +1,8 @@
 //! `sqlrep init`: sets up a machine that begins, joins or rebuilds a cluster.
 //!
-//! The result consists of the ordinary files that the flags of `sqlrep node` name. A new machine
-//! contacts no other node: everything that the machines share is in the cluster secret.
+//! The result consists of the ordinary files that the flags of `sqlrep node` name. Everything
+//! that the machines share is in the cluster secret, so a new machine needs no other node. It only
+//! asks one whether the services have changed since that secret was saved.
 //!
 //! Invariant: no configuration forms a cluster. Only a [`FirstStart`] does.
 
@@ -17,13 +18,15 @@ mod directories;
 mod files;
 mod identities;
 mod instruction;
+mod joined;
 mod names;
 mod next_steps;
+mod node_unit;
 mod renew;
 mod rotate;
 mod secret;
 mod shared;
-mod systemd;
+mod unit_files;
 
 pub(crate) use arguments::InitArguments;
 
@@ -32,17 +35,17 @@ use crate::commands::node::FirstStart;
 use crate::exit::Exit;
 use crate::flags::address::Address;
 use crate::output::terminal;
-use application::{Applied, Cluster, Setup};
+use crate::systemd;
+use application::{Cluster, Setup, store};
 use arguments::Renewal;
 use config::{CONFIG, Config};
 use directories::Directories;
 use files::{File, Reader};
 use instruction::{first_start, instruct, is_member, vacate};
-use names::{ADMIN, AUTHORITY, PASSWORD, SECRET};
+use names::{AUTHORITY, PASSWORD, SECRET};
 use secret::ClusterSecret;
-use shared::{choose_application, choose_secret};
+use shared::choose_secret;
 use sqlrep_env::Env;
-use toml::{Table, Value};
 
 pub(crate) fn run(arguments: &InitArguments) -> Exit {
     terminal::print_result(match &arguments.renewal {
@@ -51,7 +54,9 @@ pub(crate) fn run(arguments: &InitArguments) -> Exit {
         }
         Some(Renewal::Secret(place)) => renew::run(place, None),
         Some(Renewal::BackupKey { change, place }) => rotate::run(change, place),
-        Some(Renewal::MoveOut { dir }) => application::move_out::run(dir),
+        Some(Renewal::MoveOut { service, dir }) => {
+            application::move_out::run(dir, service.as_deref())
+        }
         None if !arguments.dir.join(CONFIG).exists() => {
             if let Err(error) = arguments.check_for_new_machine() {
                 terminal::error(error);
@@ -59,7 +64,7 @@ pub(crate) fn run(arguments: &InitArguments) -> Exit {
             }
             init(arguments)
         }
-        None if arguments.is_addition() => configured::add_application(arguments),
+        None if arguments.is_addition() => configured::update_applications(arguments),
         None => configured::resume(arguments),
     })
 }
@@ -77,9 +82,12 @@ fn init(arguments: &InitArguments) -> Result<String, String> {
         true => Cluster::New,
         false => Cluster::Foreign,
     };
-    let application = choose_application(arguments, &secret)?;
-    let setup = Setup::check(arguments, application, &mut config, &cluster)?;
-    let directories = Directories::of(arguments, &config)?;
+    let mut known = secret.services.clone();
+    if !arguments.join.is_empty() && !arguments.application.no_service {
+        joined::add_services(&arguments.join, &secret, &mut known)?;
+    }
+    let setup = Setup::check(arguments, known, &mut config, &cluster)?;
+    let data = Directories::of(arguments, &config)?.data;
     if !keeps_data {
         destination::check(
             &first,
@@ -90,53 +98,29 @@ fn init(arguments: &InitArguments) -> Result<String, String> {
     }
     let needs_instruction = match first {
         _ if keeps_data => false,
-        FirstStart::Join(_) => directories.data.join(FirstStart::FILE).exists(),
+        FirstStart::Join(_) => data.join(FirstStart::FILE).exists(),
         _ => true,
     };
     if needs_instruction {
         // A rejection must come before the application's files are changed.
-        vacate(&directories.data)?;
+        vacate(&data)?;
     }
-    let mut applied = setup
-        .map(|it| it.apply(&directories, &cluster))
-        .transpose()?;
-    let notes = directories.prepare()?;
-    if let Some(Applied { record, seeds, .. }) = &mut applied {
-        if !seeds.is_empty() {
-            first = FirstStart::MoveIn(std::mem::take(seeds));
-        }
-        if record.application.is_some() {
-            secret.application.clone_from(&record.application);
-        }
+    secret.services.clone_from(&setup.catalog);
+    let applied = setup.apply(arguments, &config, &cluster)?;
+    if !applied.seeds.is_empty() {
+        first = FirstStart::MoveIn(applied.seeds.iter().cloned().collect());
     }
     // The configuration comes last, so that the command can be repeated after a failure.
     if needs_instruction {
-        instruct(&directories, &first)?;
+        instruct(&Directories::of(arguments, &config)?, &first)?;
     }
-    let mut all = all_files(&secret, &config, &addresses.0)?;
-    if let Some(applied) = &applied {
-        all.insert(0, applied.record.to_file()?);
-    }
+    let mut all = store::new_files(&applied)?;
+    all.extend(all_files(&secret, &config, &addresses.0)?);
     files::create_all(&arguments.dir, &all)?;
-    if applied.is_some() && arguments.is_service() {
+    if arguments.is_service() {
         systemd::reload()?;
     }
-    next_steps::after_setup(arguments, &config, applied.as_ref(), notes)
-}
-
-fn client_profile(own: String, first: &str) -> Table {
-    let mut addresses = vec![own, first.to_owned()];
-    addresses.dedup();
-    let entries: [(&str, Value); 4] = [
-        ("addr", addresses.into()),
-        ("user", ADMIN.into()),
-        ("password-file", PASSWORD.into()),
-        ("ca-cert", AUTHORITY.into()),
-    ];
-    entries
-        .map(|(key, value)| (key.to_owned(), value))
-        .into_iter()
-        .collect()
+    next_steps::after_setup(arguments, &config, &applied)
 }
 
 fn all_files(secret: &ClusterSecret, config: &Config, http: &Address) -> Result<Vec<File>, String> {
@@ -145,7 +129,7 @@ fn all_files(secret: &ClusterSecret, config: &Config, http: &Address) -> Result<
     let certificate = secret
         .authority
         .issue(&names, &key, authority::NODE_DAYS, &Env::real())?;
-    let profile = client_profile(format!("https://{http}"), &secret.first);
+    let profile = joined::client_profile(vec![format!("https://{http}"), secret.first.clone()]);
     let file = |name, reader, text| File { name, reader, text };
     let mut all = vec![
         file(SECRET, Reader::Operator, secret.encode()),

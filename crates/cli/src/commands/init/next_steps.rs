@@ -1,52 +1,50 @@
 //! What `sqlrep init` tells the operator to do next.
 
-use super::application::{Applied, Record};
+use super::application::Applied;
 use super::arguments::InitArguments;
 use super::config::{CONFIG, Config};
 use super::names::{ADMIN, PASSWORD, SECRET};
 use crate::client::profile;
 use crate::output::terminal::quote_word;
+use crate::services::{Installed, Records};
+use crate::systemd;
 
 fn path(arguments: &InitArguments, name: &str) -> String {
     quote_word(&arguments.dir.join(name).to_string_lossy())
 }
 
-fn start_command(applied: Option<&Applied>) -> Option<String> {
-    let command = applied?.command.as_ref()?;
-    Some(format!(
-        "Start the application with its usual COMMAND:\n  {command}"
-    ))
+fn enable<'a>(services: impl Iterator<Item = &'a Installed>) -> String {
+    let names = Vec::from_iter(services.map(|it| it.application.service.as_str()));
+    format!("systemctl enable --now sqlrep {}", names.join(" "))
 }
 
 /// Returns the text for a machine that begins, joins or rebuilds a cluster.
 pub(super) fn after_setup(
     arguments: &InitArguments,
     config: &Config,
-    applied: Option<&Applied>,
-    notes: Vec<String>,
+    applied: &Applied,
 ) -> Result<String, String> {
     let path = |name| path(arguments, name);
-    let mut lines = applied.map(|it| it.notes.clone()).unwrap_or_default();
-    lines.extend(notes);
+    let mut lines = applied.notes.clone();
     if config.get("mount").is_some() && config.get("mount-begin").is_none() {
         lines.push(format!(
             "Most applications report fewer lock errors with this line in {}:\n  mount-begin = \"immediate\"",
             path(CONFIG)
         ));
     }
-    let service = Record::read(&arguments.dir)?.and_then(|it| it.application);
-    let service = service.filter(|_| super::systemd::is_running());
-    lines.push(match (arguments.is_service(), service) {
-        (true, Some(application)) => format!(
-            "Start the node and the application:\n  systemctl enable --now sqlrep {}",
-            application.service
+    let records = Records::read(&arguments.dir)?;
+    let has_units = records.all().next().is_some() && systemd::is_running();
+    lines.push(match (arguments.is_service(), has_units) {
+        (true, true) => format!(
+            "Start the node and the applications:\n  {}",
+            enable(records.all())
         ),
-        (true, None) if applied.is_none_or(|it| it.command.is_none()) => {
+        (true, false) if applied.commands.is_empty() => {
             "Start the node:\n  systemctl enable --now sqlrep".to_owned()
         }
         _ => format!("Start the node:\n  sqlrep node --config {}", path(CONFIG)),
     });
-    lines.extend(start_command(applied));
+    lines.extend(applied.commands.iter().cloned());
     let profile = match arguments.is_service() {
         true => String::new(),
         false => format!(" --profile {}", path(profile::FILE_NAME)),
@@ -88,25 +86,24 @@ fn mount_flags(arguments: &InitArguments, config: &Config) -> String {
     flags.into_iter().filter_map(format).collect()
 }
 
-/// Returns the text for a configured machine that has been given an application.
-pub(super) fn after_addition(
-    arguments: &InitArguments,
-    applied: &Applied,
-    notes: Vec<String>,
-) -> String {
+/// Returns the text for a configured machine. `is_change` says whether the others must follow.
+pub(super) fn after_addition(applied: &Applied, is_change: bool) -> String {
     let mut lines = applied.notes.clone();
-    lines.extend(notes);
-    let enable = |name| format!("Start the application:\n  systemctl enable --now sqlrep {name}");
-    let service = applied.record.application.as_ref().map(|it| &it.service);
-    lines.extend(start_command(Some(applied)).or(service.map(enable)));
-    if service.is_none() {
+    lines.extend(applied.commands.iter().cloned());
+    if applied.commands.is_empty() && !applied.services.is_empty() {
+        let command = enable(applied.services.iter());
+        lines.push(format!("Start what isn't running:\n  {command}"));
+    }
+    if applied.plain.is_some() {
         lines.push("Repeat this command on each other machine, one at a time.".to_owned());
-    } else if arguments.secret.is_none() {
-        lines.push(format!(
-            "Copy {} to each other machine, and run there, one at a time:\n  \
-             sqlrep init --secret {SECRET}",
-            path(arguments, SECRET)
-        ));
+    } else if is_change {
+        lines.push(
+            "On each other machine, one at a time, stop the service, run this, and start it:\n  \
+             sqlrep init"
+                .to_owned(),
+        );
+    } else if applied.services.is_empty() {
+        lines.push("The cluster has no services; add one with --service and --mount.".to_owned());
     }
     lines.join("\n") + "\n"
 }

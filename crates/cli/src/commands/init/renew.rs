@@ -1,6 +1,5 @@
 //! `sqlrep init certificate` and `sqlrep init secret`, which update a configured machine.
 
-use super::application::{Application, Record};
 use super::arguments::Place;
 use super::config::Config;
 use super::files::read_file;
@@ -8,6 +7,7 @@ use super::names::{ADMIN, AUTHORITY, PASSWORD, SECRET};
 use super::secret::{Backup, ClusterSecret};
 use super::{files, identities};
 use crate::flags::address::Address;
+use crate::services::{Catalog, Records};
 use sqlrep_access::{Acceptor, Credentials, Identity, Users};
 use sqlrep_backup::BackupKey;
 use sqlrep_env::Env;
@@ -54,25 +54,24 @@ pub(super) fn run(place: &Place, certificate: Option<(&[String], u32)>) -> Resul
     ))
 }
 
-/// Puts the application into the machine's own secret, if it has one. Returns what the operator has
-/// to do about that.
-pub(super) fn store_application(
+/// Puts the services into the machine's own secret, if it has one. Returns what the operator has to
+/// do about that.
+pub(super) fn store_services(
     directory: &Path,
-    application: Option<&Application>,
+    services: &Catalog,
 ) -> Result<Option<String>, String> {
     let file = directory.join(SECRET);
     if !file.exists() {
-        return Ok(application.map(|_| {
-            format!(
-                "Add the application to your saved {SECRET}:\n  sqlrep init secret --secret FILE"
-            )
+        return Ok(services.current().next().map(|_| {
+            format!("Add the services to your saved {SECRET}:\n  sqlrep init secret --secret FILE")
         }));
     }
     let mut secret = ClusterSecret::read(&file)?;
-    if secret.application.as_ref() == application {
+    let before = secret.services.clone();
+    secret.services.merge(services.entries());
+    if secret.services == before {
         return Ok(None);
     }
-    secret.application = application.cloned();
     files::replace(&file, &secret.encode())?;
     Ok(Some(format!(
         "Updated {}. Replace your saved copy with it.",
@@ -187,10 +186,9 @@ pub(super) fn refresh(
             key: keys,
         });
     }
-    // A machine that runs only a node leaves the others' application in the secret.
-    if let Some(application) = Record::read(directory)?.and_then(|it| it.application) {
-        secret.application = Some(application);
-    }
+    // A machine that runs only a node leaves the others' services in the secret.
+    let records = Records::read(directory)?;
+    (secret.services).merge(records.all().map(|it| &it.application));
     secret.config = config.0.clone();
     secret.config.retain(|key, _| SHARED_KEYS.contains(&key));
     Ok(())

@@ -8,9 +8,9 @@
 mod tests;
 mod unsummed;
 
-use super::application::Application;
 use super::authority::Authority;
 use super::names::ADMIN;
+use crate::services::{Application, Catalog};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
@@ -23,9 +23,12 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Identifies the format. The secret follows as a JSON object, in URL-safe base64 without padding.
 const PREFIX: &str = "sqlrep1-";
 
-/// The format with an application. Earlier releases must reject it, because they would set up a
-/// machine whose application writes to a local file.
+/// The format of release 0.1.7 with an application.
 const APPLICATION_PREFIX: &str = "sqlrep2-";
+
+/// The format with services. Earlier releases must reject it, because they would set up a machine
+/// whose applications write to local files.
+const SERVICES_PREFIX: &str = "sqlrep3-";
 
 const BYTES_MAX: u64 = 4 << 20;
 
@@ -51,9 +54,12 @@ pub(super) struct ClusterSecret {
     /// The keys of the configuration that all machines need.
     #[serde(default)]
     pub(super) config: toml::Table,
-    /// The service that every machine runs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) application: Option<Application>,
+    /// The services as of the time when the secret was written.
+    #[serde(default, skip_serializing_if = "Catalog::is_empty")]
+    pub(super) services: Catalog,
+    /// The one service of release 0.1.7, which becomes one of `services` when the secret is read.
+    #[serde(default, skip_serializing)]
+    application: Option<Application>,
 }
 
 /// A text is empty if the configuration lacks it.
@@ -65,7 +71,8 @@ pub(super) struct Backup {
 }
 
 fn without_prefix(text: &str) -> Option<&str> {
-    (text.strip_prefix(PREFIX)).or_else(|| text.strip_prefix(APPLICATION_PREFIX))
+    let prefixes = [PREFIX, APPLICATION_PREFIX, SERVICES_PREFIX];
+    prefixes.iter().find_map(|prefix| text.strip_prefix(prefix))
 }
 
 /// Returns the JSON object that has a checksum and then `fields`, which end with the brace.
@@ -91,6 +98,7 @@ impl ClusterSecret {
             names: BTreeSet::new(),
             users: None,
             config: toml::Table::new(),
+            services: Catalog::default(),
             application: None,
         })
     }
@@ -115,9 +123,9 @@ impl ClusterSecret {
     pub(super) fn encode(&self) -> String {
         let json = serde_json::to_string(self).expect("strings serialize to JSON");
         let json = with_checksum(&json[1..]);
-        let prefix = match self.application {
-            Some(_) => APPLICATION_PREFIX,
-            None => PREFIX,
+        let prefix = match self.services.is_empty() {
+            true => PREFIX,
+            false => SERVICES_PREFIX,
         };
         format!("{prefix}{}", URL_SAFE_NO_PAD.encode(json))
     }
@@ -144,8 +152,8 @@ impl ClusterSecret {
         let text: String = text.split_whitespace().collect();
         let Some(encoded) = without_prefix(&text) else {
             return Err(format!(
-                "expected the file cluster-secret, which begins with {PREFIX} or \
-                 {APPLICATION_PREFIX}"
+                "expected the file cluster-secret, which begins with {PREFIX}, \
+                 {APPLICATION_PREFIX} or {SERVICES_PREFIX}"
             ));
         };
         Self::decode_intact(encoded)
@@ -154,7 +162,8 @@ impl ClusterSecret {
 
     fn decode_intact(encoded: &str) -> Option<Self> {
         let json = String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?;
-        let secret: Self = serde_json::from_str(&json).ok()?;
+        let mut secret: Self = serde_json::from_str(&json).ok()?;
+        secret.services.merge(&secret.application.take());
         let is_intact = match json.starts_with(CHECKSUM_KEY) {
             true => with_checksum(json.split_once(',')?.1) == json,
             false => unsummed::has_keys_of_a_release(&json) && secret.has_intact_values(),

@@ -1,6 +1,5 @@
 //! Combines the flags with the cluster's secret, which has what all machines share.
 
-use super::application::Application;
 use super::arguments::InitArguments;
 use super::files::read_file;
 use super::secret::{self, ClusterSecret};
@@ -51,24 +50,4 @@ pub(super) fn apply_flags(
             .key = identities::merge(&read_file(file)?, &saved_keys);
     }
     Ok(secret)
-}
-
-/// Returns the service that this machine runs, which the flags or the secret describe.
-pub(super) fn choose_application(
-    arguments: &InitArguments,
-    secret: &ClusterSecret,
-) -> Result<Option<Application>, String> {
-    let flags = &arguments.application;
-    let given = Application::from_flags(flags)?;
-    let Some(saved) = secret.application.as_ref().filter(|_| !flags.no_service) else {
-        return Ok(given);
-    };
-    if flags.mount.is_empty() || given.is_some_and(|given| given.has_same_flags(saved)) {
-        return Ok(Some(saved.clone()));
-    }
-    Err(format!(
-        "--secret sets up the service {} in another way than these flags; omit --service, --mount \
-         and their options",
-        saved.service
-    ))
 }

@@ -24,11 +24,23 @@ pub(crate) const CACHE_VARIABLE: &str = "SQLREP_LIBRARY_CACHE";
 const NODE_HOOK: &str = include_str!("node_hook.cjs");
 pub(super) const NODE_HOOK_NAME: &str = "node_hook.cjs";
 
-/// Stores the library that fits `command`, and returns its path.
+fn libc_of(command: &OsStr, programs: &[Program]) -> Option<Libc> {
+    // The command can itself be a loader.
+    Libc::of_loader(programs.first().map_or(Path::new(command), |it| &it.loader))
+}
+
+/// Stores the library that fits `command` in an existing directory, and returns its path.
+#[cfg(target_os = "linux")]
+pub(crate) fn install_at(directory: &Path, command: &OsStr) -> io::Result<PathBuf> {
+    let libc = libc_of(command, &Program::started_by(command));
+    let library = Embedded::preferring(libc.unwrap_or_else(Libc::of_system))?;
+    write_files(directory, library.contents)
+}
+
+/// Stores the library that fits `command` in a cache, and returns its path.
 pub(super) fn install_for(command: &OsStr) -> io::Result<PathBuf> {
     let programs = Program::started_by(command);
-    // The command can itself be a loader.
-    let libc = Libc::of_loader(programs.first().map_or(Path::new(command), |it| &it.loader));
+    let libc = libc_of(command, &programs);
     let library = Embedded::preferring(libc.unwrap_or_else(Libc::of_system))?;
     let stored = install_in_cache(library.contents)?;
     for program in &programs {
@@ -99,6 +111,11 @@ fn install_in(cache: &Path, user: u32, contents: &[u8]) -> io::Result<PathBuf> {
             fs::set_permissions(path, Permissions::from_mode(0o755))?;
         }
     }
+    write_files(&directory, contents)
+}
+
+/// Writes the library and the Node.js hook, and returns the library's path.
+fn write_files(directory: &Path, contents: &[u8]) -> io::Result<PathBuf> {
     write_file(&directory.join(NODE_HOOK_NAME), NODE_HOOK.as_bytes())?;
     let library = directory.join(FILE_NAME);
     write_file(&library, contents)?;

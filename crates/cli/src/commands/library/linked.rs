@@ -5,7 +5,7 @@
 
 use super::preloaded::Preloaded;
 use crate::commands::mount::{check_distinct_names, create_databases, wait_until_served};
-use crate::supervisor::{Lease, Outcome, Reporter, Subject, Supervisor};
+use crate::supervisor::{Lease, Outcome, Processes, Reporter, Subject, Supervisor};
 use futures_util::future::LocalBoxFuture;
 use sqlrep_user_file::paths::sync_parent;
 use sqlrep_user_file::unreplicated::Watch;
@@ -41,7 +41,7 @@ pub(super) fn supervise(program: &Preloaded<'_>, directory: &Path) -> Outcome {
         pairs.push([marker, path]);
     }
     let watches = Watch::of(pairs.iter().map(|[_, path]| path.as_path()), &[]);
-    let reporter = Reporter::start(&pairs, watches)?;
+    let reporter = Reporter::start(&pairs, watches, Processes::Descendants)?;
     let markers = Vec::from_iter(pairs.iter().map(|[marker, _]| marker.clone()));
     if arguments.create_databases {
         create_databases(&markers)?;
@@ -50,6 +50,9 @@ pub(super) fn supervise(program: &Preloaded<'_>, directory: &Path) -> Outcome {
         Some(name) => Some(Lease::new(name, markers)?),
         None => wait_until_served(&markers).map(|()| None)?,
     };
+    if let Some(lease) = &lease {
+        reporter.follow(lease);
+    }
     Supervisor::new(lease, &arguments.options)?.run(&Linked {
         program,
         pairs,

@@ -13,6 +13,8 @@ mod suitability;
 pub(crate) use arguments::RunArguments;
 pub(crate) use cache::{CACHE_VARIABLE, replace_file};
 pub(crate) use suitability::check_loads_library;
+#[cfg(target_os = "linux")]
+pub(crate) use {cache::install_at, preloaded::variables};
 
 use crate::exit::Exit;
 use crate::output::terminal;

@@ -5,7 +5,7 @@ use super::cache::NODE_HOOK_NAME;
 #[cfg(target_os = "linux")]
 use crate::supervisor;
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, process};
 
 /// A program that loads the library.
@@ -17,19 +17,10 @@ pub(super) struct Preloaded<'a> {
 impl Preloaded<'_> {
     pub(super) fn build(&self) -> process::Command {
         let Self { arguments, library } = self;
-        let mut require = OsString::from("--require=");
-        require.push(library.with_file_name(NODE_HOOK_NAME));
-        let log = env::var_os("SQLREP_LIBRARY_LOG").unwrap_or_else(|| "1".into());
-        // Some versions of libuv open files through io_uring, which bypasses the library.
-        let io_uring = env::var_os("UV_USE_IO_URING").unwrap_or_else(|| "0".into());
         let mut command = process::Command::new(&arguments.command[0]);
         command
             .args(&arguments.command[1..])
-            .env("LD_PRELOAD", appended("LD_PRELOAD", library.as_os_str()))
-            .env("NODE_OPTIONS", appended("NODE_OPTIONS", &require))
-            .env("SQLREP_LIBRARY", library)
-            .env("SQLREP_LIBRARY_LOG", log)
-            .env("UV_USE_IO_URING", io_uring);
+            .envs(variables(library, |name| env::var_os(name)));
         command
     }
 }
@@ -41,12 +32,28 @@ impl supervisor::Subject for Preloaded<'_> {
     }
 }
 
-/// Returns the value of a variable that is a list of words, with one more word.
-fn appended(variable: &str, word: &OsStr) -> OsString {
-    let mut value = env::var_os(variable).unwrap_or_default();
-    if !value.is_empty() {
-        value.push(" ");
-    }
-    value.push(word);
-    value
+/// Returns the variables that load `library`, for a program that already has those of `own`.
+pub(crate) fn variables(
+    library: &Path,
+    own: impl Fn(&str) -> Option<OsString>,
+) -> [(&'static str, OsString); 5] {
+    let appended = |name, word: &OsStr| {
+        let mut value = own(name).unwrap_or_default();
+        if !value.is_empty() {
+            value.push(" ");
+        }
+        value.push(word);
+        (name, value)
+    };
+    let unless_set = |name, value: &str| (name, own(name).unwrap_or_else(|| value.into()));
+    let mut require = OsString::from("--require=");
+    require.push(library.with_file_name(NODE_HOOK_NAME));
+    [
+        appended("LD_PRELOAD", library.as_os_str()),
+        appended("NODE_OPTIONS", &require),
+        ("SQLREP_LIBRARY", library.into()),
+        unless_set("SQLREP_LIBRARY_LOG", "1"),
+        // Some versions of libuv open files through io_uring, which bypasses the library.
+        unless_set("UV_USE_IO_URING", "0"),
+    ]
 }

@@ -1,7 +1,9 @@
 //! Keeps the file systems mounted for as long as their command runs, or until a signal arrives.
 
 use super::arguments::MountArguments;
-use crate::supervisor::{Ending, Lease, Outcome, Reporter, Subject, Supervisor, check_program};
+use crate::supervisor::{
+    Ending, Lease, Outcome, Processes, Reporter, Subject, Supervisor, check_program,
+};
 use futures_util::future::LocalBoxFuture;
 use sqlrep_fuse::{Mount, MountOptions};
 use std::path::PathBuf;
@@ -37,7 +39,7 @@ pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome
     };
     // The mounts look for unreplicated files themselves, once their moves have ended.
     let reporter = (arguments.local_dir.is_some())
-        .then(|| Reporter::start(pairs, Vec::new()))
+        .then(|| Reporter::start(pairs, Vec::new(), Processes::Descendants))
         .transpose()?;
     let start = || {
         let mounts = Mount::start_all(pairs, &options).map(Arc::new);
@@ -60,6 +62,9 @@ pub(super) fn run(arguments: &MountArguments, pairs: &[[PathBuf; 2]]) -> Outcome
             return daemon.run(Supervisor::new(None, &arguments.options)?);
         }
     };
+    if let Some((reporter, lease)) = reporter.as_ref().zip(lease.as_ref()) {
+        reporter.follow(lease);
+    }
     let mut supervisor = Supervisor::new(lease, &arguments.options)?;
     let is_moving_in = |at: usize| pairs[at][1].symlink_metadata().is_ok_and(|it| it.is_file());
     match supervisor.wait_for_node(is_moving_in)? {

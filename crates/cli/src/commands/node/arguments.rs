@@ -138,10 +138,14 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MOUNT_COMMITS", value_name = "HOW", help_heading = MOUNTS)]
     pub(crate) mount_commits: Option<Commits>,
 
-    /// Name of the application that `sqlrep init --service` has set up. The node reports a problem
-    /// unless it runs under sqlrep on this machine, and opens its mounts. Default: none
+    /// Name of the application that uses these mounts. The node reports a problem unless it runs
+    /// under a supervisor on this machine, and opens them. Default: none
     #[arg(long, env = "SQLREP_MOUNT_APPLICATION", value_name = "NAME", help_heading = MOUNTS)]
     pub(crate) mount_application: Option<String>,
+
+    /// The services that `sqlrep init` has set up, whose databases the node mounts. Default: none
+    #[arg(long, env = "SQLREP_SERVICES", value_name = "FILE", help_heading = MOUNTS)]
+    pub(crate) services: Option<PathBuf>,
 
     /// Permissions of a mount's files: 0660 gives the group of their directory access to the
     /// database, and 0666 everyone who can enter that directory. Default: 0600; only the node's

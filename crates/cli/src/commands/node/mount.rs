@@ -2,12 +2,39 @@
 
 use super::arguments::NodeArguments;
 use super::mount_values::{Begin, Commits, NamedPath, Reads};
+use crate::services::{Application, Layout, Records};
 use sqlrep_server::{BeginMode, Mount, MountReads};
 use sqlrep_service::catalog::DEFAULT_DATABASE;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// Returns the services in `--services`, each with its directory.
+pub(super) fn services(arguments: &NodeArguments) -> Result<Vec<(Application, Layout)>, String> {
+    let Some(file) = &arguments.services else {
+        return Ok(Vec::new());
+    };
+    let file = std::path::absolute(file).map_err(|error| format!("--services: {error}"))?;
+    let directory = file.parent().unwrap_or(Path::new("/"));
+    let services = Records::read_services(&file).map_err(|why| format!("--services: {why}"))?;
+    let with_layout = |application: Application| {
+        let layout = Layout::of(directory, &application);
+        (application, layout)
+    };
+    Ok(services
+        .into_iter()
+        .map(|it| with_layout(it.application))
+        .collect())
+}
 
 /// Returns the `--init-from` of the default database.
 pub(super) fn seed_file(arguments: &NodeArguments) -> Result<Option<PathBuf>, String> {
+    let mut of_services = Vec::new();
+    for (application, layout) in services(arguments)? {
+        let named = application
+            .files
+            .iter()
+            .filter(|it| application.database(it).is_some());
+        of_services.extend(named.map(|file| layout.marker(file)));
+    }
     let named = arguments
         .mount_database
         .iter()
@@ -15,7 +42,7 @@ pub(super) fn seed_file(arguments: &NodeArguments) -> Result<Option<PathBuf>, St
     let mut files = arguments
         .init_from
         .iter()
-        .filter(|file| !named.clone().any(|it| it.takes(file)));
+        .filter(|file| !named.clone().any(|it| it.takes(file)) && !of_services.contains(file));
     match (files.next(), files.next()) {
         (Some(one), Some(other)) => Err(format!(
             "--init-from has both {} and {} for the default database; every other file must be the \
@@ -75,11 +102,31 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
     );
     let directory = arguments.mount_dir.iter();
     let directory = directory.map(|path| mount(&Mount::of_directory(path).path, false));
-    Ok(writable
-        .chain(read_only)
-        .chain(others.map(named))
-        .chain(directory)
-        .collect())
+    let mut all = Vec::from_iter(
+        writable
+            .chain(read_only)
+            .chain(others.map(named))
+            .chain(directory),
+    );
+    for (application, layout) in services(arguments)? {
+        for file in &application.files {
+            let mut mount = mount(&layout.marker(file), false);
+            mount.database = application.database(file);
+            mount.moves_in = mount.database.is_some() && arguments.init_from.contains(&mount.path);
+            mount.application = Some(application.service.clone());
+            mount.application_revision = application.revision;
+            // The markers' directory restricts the access.
+            mount.permissions = 0o666;
+            // FUSE doesn't see BEGIN.
+            mount.begin = match application.fuse || application.begin.as_deref() == Some("deferred")
+            {
+                true => BeginMode::Deferred,
+                false => BeginMode::Immediate,
+            };
+            all.push(mount);
+        }
+    }
+    Ok(all)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use super::{backup, change_feed, discovery, mistakes, telemetry};
 use crate::flags::address::Address;
 use crate::flags::units::{Period, normalize_setting};
 use crate::output::logging::{self, LEVEL_DEFAULT, LogFormat};
+use crate::services::Catalog;
 use sqlrep_http_api::CallerLimits;
 use sqlrep_node::NodeOptions;
 use sqlrep_server::{Dqlite, Protocol, ServerOptions};
@@ -64,6 +65,9 @@ impl NodeSettings {
         backup::configure(&arguments, &mut server)?;
         server.mounts = super::mount::mounts(&arguments)?;
         server.reports_unreplicated = true;
+        if first_start.as_ref().is_some_and(FirstStart::is_new_cluster) {
+            record_services(&arguments, &mut server.node)?;
+        }
         server.metrics_exporter = telemetry::exporter(&arguments)?;
         let mut warnings = change_feed::configure(&arguments, &mut server)?;
         warnings.extend(segment_warning(&arguments));
@@ -92,6 +96,17 @@ impl NodeSettings {
             stop_with_stdin: arguments.stop_with_stdin.unwrap_or(false),
         })
     }
+}
+
+/// Gives a new cluster the set-up of its first machine's services.
+fn record_services(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(), String> {
+    let services = super::mount::services(arguments)?;
+    let mut catalog = Catalog::default();
+    catalog.merge(services.iter().map(|(application, _)| application));
+    if !catalog.is_empty() {
+        (node.cluster_settings).insert(sqlrep_node::SERVICES.to_owned(), catalog.encode());
+    }
+    Ok(())
 }
 
 /// Overrides a default if the setting is present.

@@ -9,17 +9,17 @@ mod route;
 #[cfg(test)]
 mod tests;
 
-pub(super) use route::{on_this_machine, program_address};
+pub(super) use route::on_this_machine;
 
 use super::health::ACCEPT_PAUSE;
-use super::lease::{Active, View};
+use super::lease::{Active, Lease, View};
 use crate::flags::singleton::Forward;
 use route::Client;
 use rustix::process::{Resource, getrlimit};
 use sqlrep_env::Lock;
 use sqlrep_transport_tcp::binding::listen_dual_stack;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv6Addr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -65,6 +65,14 @@ fn listen(host: Option<&str>, port: u16) -> io::Result<TcpListener> {
     };
     let address = (host, port).to_socket_addrs()?.min();
     listen_dual_stack(address.ok_or(ErrorKind::AddrNotAvailable)?)
+}
+
+/// Sets the program's address for other machines, and returns that for this one.
+pub(super) async fn register(forward: &Forward, lease: &Lease) -> Result<SocketAddr, String> {
+    let node = lease.node_address().await?;
+    let address = route::program_address(forward, &node).await?;
+    lease.register(address);
+    on_this_machine(address)
 }
 
 impl Forwarder {

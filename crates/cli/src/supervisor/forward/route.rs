@@ -56,10 +56,7 @@ async fn resolve(host: &str, port: u16) -> SocketAddr {
 }
 
 /// Returns the address at which other machines reach this one's program.
-pub(in crate::supervisor) async fn program_address(
-    forward: &Forward,
-    node: &str,
-) -> Result<SocketAddr, String> {
+pub(super) async fn program_address(forward: &Forward, node: &str) -> Result<SocketAddr, String> {
     let node = node.rsplit_once(':').map_or(node, |(host, _)| host);
     let host = (forward.program_host.as_deref()).unwrap_or(node.trim_matches(['[', ']']));
     let address = resolve(host, forward.program_port).await;

@@ -6,6 +6,7 @@ use sqlrep_extension::direct::{
 };
 use sqlrep_pages_wire::singleton::{Action, CALL_MAX, Reply, Request};
 use sqlrep_pages_wire::{HEADER_BYTES, Marker, Message, body_length, directory};
+use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ const RESPONSE_MAX: Duration = CALL_MAX.saturating_add(Duration::from_secs(2));
 
 pub(super) struct Caller {
     pub(super) name: String,
-    holder: u64,
+    pub(super) holder: Cell<u64>,
     pub(super) mounts: Arc<[PathBuf]>,
     /// The first mount, as it was last read. The lock keeps a release behind an abandoned request.
     pub(super) marker: Arc<Mutex<Option<Marker>>>,
@@ -77,7 +78,7 @@ impl Caller {
     pub(super) fn new(name: &str, holder: u64, mounts: Vec<PathBuf>) -> Self {
         Self {
             name: name.to_owned(),
-            holder,
+            holder: Cell::new(holder),
             mounts: mounts.into(),
             marker: Arc::default(),
         }
@@ -86,7 +87,7 @@ impl Caller {
     fn request(&self, action: Action) -> Request {
         Request {
             name: self.name.clone(),
-            holder: self.holder,
+            holder: self.holder.get(),
             action,
         }
     }

@@ -1,17 +1,20 @@
 //! The result of an application's set-up.
 
 use super::cluster::Cluster;
-use super::record::Record;
+use crate::services::{Installed, PlainMount};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+#[derive(Default)]
 pub(in crate::commands::init) struct Applied {
-    pub(in crate::commands::init) record: Record,
+    pub(in crate::commands::init) services: Vec<Installed>,
+    pub(in crate::commands::init) plain: Option<PlainMount>,
     /// The databases that the node must move in when it forms its cluster.
-    pub(in crate::commands::init) seeds: Vec<PathBuf>,
+    pub(in crate::commands::init) seeds: BTreeSet<PathBuf>,
     /// What the operator has to know.
     pub(in crate::commands::init) notes: Vec<String>,
-    /// The command that starts a service without systemd.
-    pub(in crate::commands::init) command: Option<String>,
+    /// How to start each service without systemd.
+    pub(in crate::commands::init) commands: Vec<String>,
 }
 
 /// Says where the database that was at `path` goes.

@@ -5,7 +5,10 @@ use crate::client::remote::NodeAddress;
 use crate::client::{Client, ClientError, path_segment};
 use crate::commands::{activity, db, files};
 use crate::output::json::text_at;
+use crate::output::terminal;
+use crate::services::Catalog;
 use serde_json::json;
+use sqlrep_node::SERVICES;
 use std::io;
 use std::path::Path;
 
@@ -39,9 +42,8 @@ impl Cluster {
             _ => "this machine gets its data from the cluster",
         };
         Err(format!(
-            "{} exists, but {why}, so nothing was changed. Move the file away, with any -wal or \
-             -journal file, and repeat the command. If it is to replace the cluster's database, \
-             run sqlrep load afterwards",
+            "{} exists, but {why}. Move the file away, with any -wal or -journal file, and repeat \
+             the command. If it is to replace the cluster's database, run sqlrep load afterwards",
             path.display()
         ))
     }
@@ -55,9 +57,58 @@ fn failed(error: ClientError) -> String {
 }
 
 impl Member {
-    /// Contacts no node yet.
     pub(in crate::commands::init) fn of(directory: &Path) -> Result<Self, String> {
         NodeAddress::client_of_profile(directory.join(FILE_NAME)).map(Self)
+    }
+
+    /// Returns the cluster's record of its services, which release 0.1.7 doesn't have.
+    fn read_services(&self) -> Result<Catalog, String> {
+        let settings = self.0.quick().json("/settings");
+        let settings = settings.map_err(|error| error.to_string())?;
+        Catalog::decode(settings[SERVICES].as_str().unwrap_or_default())
+    }
+
+    /// Adds the cluster's services to `known`. A machine can also be set up while its cluster is
+    /// unreachable, and its node then reports a set-up that is outdated.
+    pub(in crate::commands::init) fn add_services_to(&self, known: &mut Catalog) {
+        match self.read_services() {
+            Ok(current) => known.merge(current.entries()),
+            Err(why) => terminal::note(&format!(
+                "note: failed to ask the cluster for its services: {why}. If they have changed, \
+                 run sqlrep init again once this machine's node is running\n"
+            )),
+        }
+    }
+
+    /// Stores the services in the cluster, unless it has them. Without `is_required`, a failure is
+    /// only a warning.
+    pub(super) fn publish(&self, services: &Catalog, is_required: bool) -> Result<(), String> {
+        let publish = || {
+            let before = self.read_services()?;
+            let mut after = before.clone();
+            after.merge(services.entries());
+            if after != before {
+                let changed = self
+                    .0
+                    .change("/settings", &json!({ SERVICES: after.encode() }));
+                changed.map_err(|error| error.to_string())?;
+            }
+            Ok::<_, String>(())
+        };
+        match publish() {
+            Err(why) if is_required => Err(format!(
+                "a change of the services needs a running cluster whose nodes all have this \
+                 release: {why}"
+            )),
+            Err(why) if !services.is_empty() => {
+                terminal::note(&format!(
+                    "warning: the cluster may have an outdated record of its services, so give \
+                     new machines this machine's secret: {why}\n"
+                ));
+                Ok(())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn database(&self, name: Option<&str>) -> Client {

@@ -3,8 +3,8 @@
 //! Invariant: the application's path is replaced only once a complete copy of the database is
 //! synced, and no database is ever overwritten.
 
-use super::choices::Attributes;
 use crate::commands::init::files::failed;
+use crate::services::{Attributes, Owner};
 use sqlrep_extension::direct::read_marker;
 use sqlrep_pages_wire::Marker;
 use sqlrep_user_file::original::{Original, has_tombstone};
@@ -17,9 +17,6 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-
-/// A user and a group.
-pub(super) type Owner = (u32, u32);
 
 /// An ordinary database that no program is using.
 pub(super) struct Found {
@@ -87,8 +84,7 @@ impl Found {
                 },
             })
         };
-        inspect()
-            .map_err(|error| format!("{}. Nothing was changed", describe_failure(path, &error)))
+        inspect().map_err(|error| describe_failure(path, &error))
     }
 
     /// Completes the file with its log, and gives it to the node, which then moves it in.

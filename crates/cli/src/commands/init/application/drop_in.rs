@@ -1,215 +1,239 @@
-//! The systemd files that start an application's service under sqlrep.
+//! The systemd files of a service: a drop-in for each of its units, and two units of sqlrep's.
+//!
+//! Nothing here wants `sqlrep.service`, so that no restart revives a node that was stopped.
 
-use super::choices::{Application, Layout, file_name};
-use super::unit::{CommandLine, DROP_IN, Unit};
-use crate::commands::init::systemd::{self, quote};
-use crate::flags::singleton::{SIGNALS, USUAL_STOPS};
+use crate::commands::init::{node_unit, unit_files};
+use crate::services::{Account, Application, DROP_IN, Layout, Runtime};
+use crate::systemd::{self, Unit, quote};
+use sqlrep_pages_wire::singleton::GENERATION_VARIABLE;
+use std::collections::BTreeSet;
+use std::path::Path;
 
-const HELPER_SOCKET: &str = "/run/sqlrep-fuse.socket";
-const HELPER_UNITS: [&str; 2] = ["sqlrep-fuse.socket", "sqlrep-fuse@.service"];
+const HEADING: &str = "# Written by `sqlrep init`, and removed by `sqlrep init move-out`.";
 
-const HEADING: &str = "# Written by `sqlrep init --service`. Repeat that command after a change of the \
-                       unit's commands.\n# `sqlrep init move-out` removes this file.";
+/// With the second that its fence allows, this is below the 8.5 s in which a singleton must be dead.
+const WATCHDOG_SECONDS: u32 = 6;
 
-fn name_of(service: &str) -> String {
-    format!("{service}.service.d/{DROP_IN}")
+/// A unit that gets a drop-in.
+pub(super) struct Target {
+    pub(super) name: String,
+    /// Whether its sandbox makes the service's local directory read-only.
+    pub(super) is_read_only: bool,
+    /// Whether it would stay down after a crash, so that each crash would be a handover.
+    pub(super) needs_restart: bool,
 }
 
-pub(super) struct DropIn<'a> {
+pub(super) struct Files<'a> {
     pub(super) application: &'a Application,
-    pub(super) unit: &'a Unit,
     pub(super) layout: &'a Layout,
-    /// The path of the `sqlrep` binary.
-    pub(super) binary: &'a str,
+    pub(super) account: &'a Account,
+    pub(super) binary: &'a Path,
 }
 
-impl DropIn<'_> {
+fn name_of(unit: &str) -> String {
+    format!("{unit}.d/{DROP_IN}")
+}
+
+fn quote_path(path: &Path) -> String {
+    quote(&path.to_string_lossy())
+}
+
+impl Files<'_> {
     /// Writes the files, and returns what the operator has to know about them.
-    pub(super) fn install(&self) -> Result<Vec<String>, String> {
-        let service = &self.application.service;
-        let name = name_of(service);
-        let text = self.text()?;
-        if self.application.fuse {
-            for (name, text) in HELPER_UNITS.into_iter().zip(self.helper_texts()) {
-                systemd::install(name, &text)?;
-            }
-        } else {
-            uninstall_helper()?;
+    pub(super) fn install(&self, targets: &[Target]) -> Result<Vec<String>, String> {
+        let runtime = Runtime::of(self.application);
+        unit_files::install(&runtime.companion_unit(), &self.companion())?;
+        unit_files::install(&runtime.intent_unit(), &self.intent())?;
+        for target in targets {
+            unit_files::install(&name_of(&target.name), &self.drop_in(target))?;
         }
-        systemd::install(&name, &text)?;
-        let path = systemd::path_of(&name);
-        let mut notes = vec![format!("{} starts {service} under sqlrep.", path.display())];
-        if self.unit.has_read_only_state() {
+        let names = Vec::from_iter(targets.iter().map(|it| it.name.as_str()));
+        let mut notes = vec![format!(
+            "{} decides when {} may run.",
+            runtime.companion_unit(),
+            names.join(", ")
+        )];
+        if targets.iter().any(|it| it.is_read_only) {
             notes.push(format!(
-                "It lets the service write in {}, which its sandbox made read-only.",
+                "The service may now write in {}, which its sandbox made read-only.",
                 self.layout.0.display()
             ));
         }
-        if self.application.fuse {
-            notes.push(format!(
-                "{} mounts the service's databases from outside its sandbox.",
-                HELPER_UNITS[0]
-            ));
-        }
-        if self.unit.enabled("Restart").is_none() {
+        if targets.iter().any(|it| it.needs_restart) {
             notes.push("The service now restarts after a failure.".to_owned());
         }
         Ok(notes)
     }
 
-    fn wrap(&self, key: &str, wrapper: &[String], command: &CommandLine) -> String {
-        let words = Vec::from_iter(wrapper.iter().map(|word| quote(word))).join(" ");
-        let CommandLine { prefix, text, .. } = command;
-        format!("{key}={prefix}{} {words} -- {text}", quote(self.binary))
+    fn command(&self, step: &str) -> String {
+        let binary = quote_path(self.binary);
+        format!("{binary} companion {step} {}", self.application.service)
     }
 
-    fn text(&self) -> Result<String, String> {
-        let Self {
-            application,
-            unit,
-            layout,
-            ..
-        } = self;
-        let mut lines = vec![
-            HEADING.to_owned(),
-            "[Unit]\nWants=sqlrep.service\nAfter=sqlrep.service".to_owned(),
-        ];
-        for directory in application.files.iter().filter_map(|it| it.parent()) {
-            let line = format!("RequiresMountsFor={}", quote(&directory.to_string_lossy()));
-            if !lines.contains(&line) {
-                lines.push(line);
-            }
-        }
-        if application.fuse {
-            lines.push(format!("Requires={0}\nAfter={0}", HELPER_UNITS[0]));
-        }
-
-        lines.push("\n[Service]".to_owned());
-        for (name, value) in application.variables(layout) {
-            lines.push(format!("Environment={}", quote(&format!("{name}={value}"))));
-        }
-        let preparations = unit.commands("ExecStartPre")?;
-        if !preparations.is_empty() {
-            lines.push("ExecStartPre=".to_owned());
-        }
-        for command in &preparations {
-            lines.push(self.wrap("ExecStartPre", &["run".to_owned()], command));
-        }
-        let stop = unit.stop_signal()?;
-        let mut wrapper = application.wrapper(layout, Some(HELPER_SOCKET));
-        if !USUAL_STOPS.contains(&stop) {
-            wrapper.push(format!("--stop-signal={}", stop.as_raw()));
-        }
-        lines.push("ExecStart=".to_owned());
-        let start = unit.start()?;
-        lines.push(self.wrap("ExecStart", &wrapper, &start));
-        // The journal would otherwise attribute the program's output to sqlrep.
-        if unit.enabled("SyslogIdentifier").is_none() {
-            lines.push(format!("SyslogIdentifier={}", file_name(&start.program)));
-        }
-        let names = SIGNALS.iter().filter(|(_, signal)| *signal == stop);
-        let name: String = names.map(|(name, _)| format!(" SIG{name}")).collect();
-        lines.push(format!(
-            "# sqlrep passes the stop signal on. A start script may report it as an exit code.\n\
-             KillMode=mixed\nSuccessExitStatus={}{name}",
-            128 + stop.as_raw()
-        ));
-        if unit.enabled("Restart").is_none() {
-            lines.push("Restart=on-failure\nRestartSec=2".to_owned());
-        }
-        if unit.has_read_only_state() {
-            lines.push(format!(
-                "ReadWritePaths={}",
-                quote(&layout.0.to_string_lossy())
-            ));
-        }
-        Ok(lines.join("\n"))
+    fn required_mounts(&self) -> String {
+        let parents = self.application.files.iter().filter_map(|it| it.parent());
+        let directories = BTreeSet::from_iter(parents.chain([&*self.layout.0]).map(quote_path));
+        let directories = Vec::from_iter(directories).join(" ");
+        format!("RequiresMountsFor={directories}")
     }
 
-    /// Returns the texts of [`HELPER_UNITS`].
-    fn helper_texts(&self) -> [String; 2] {
-        let user = Some(self.unit.property("User")).filter(|it| !it.is_empty());
-        let user = user.unwrap_or("root");
-        let group = self.unit.property("Group");
-        let description = format!("FUSE mounts of {}", self.application.service);
-        let binary = quote(self.binary);
-        let directory = quote(&self.layout.daemon().to_string_lossy());
+    /// It has no sandbox, because that would hide its FUSE mounts from the service.
+    fn companion(&self) -> String {
         [
-            format!(
-                "{HEADING}\n[Unit]\nDescription={description}\n\n[Socket]\n\
-                 ListenStream={HELPER_SOCKET}\nAccept=yes\nSocketUser={user}\nSocketMode=0600\n\
-                 RemoveOnStop=yes"
+            HEADING,
+            "[Unit]",
+            &format!(
+                "Description=sqlrep's companion of {}",
+                self.application.service
             ),
-            format!(
-                "{HEADING}\n[Unit]\nDescription={description}\nCollectMode=inactive-or-failed\n\n\
-                 [Service]\nUser={user}\nGroup={group}\nStandardInput=socket\n\
-                 StandardOutput=journal\nExecStart={binary} fuse-helper {directory}"
+            &format!("After={}", node_unit::UNIT),
+            &self.required_mounts(),
+            "StartLimitIntervalSec=0",
+            "\n[Service]",
+            "Type=notify",
+            &format!("ExecStart={}", self.command("run")),
+            &format!("ExecStopPost={}", self.command("fence")),
+            &format!("WatchdogSec={WATCHDOG_SECONDS}"),
+            "WatchdogSignal=SIGKILL",
+            "Restart=always",
+            "RestartSec=2",
+            "KillMode=mixed",
+            "# A stop waits for the service, which has its own limit.",
+            "TimeoutStopSec=infinity",
+        ]
+        .join("\n")
+    }
+
+    fn intent(&self) -> String {
+        let Application { service, .. } = self.application;
+        [
+            HEADING,
+            "[Unit]",
+            &format!("Description=sqlrep's record that {service} is wanted"),
+            &format!("PartOf={}", self.application.unit()),
+            &format!("RequiresMountsFor={}", quote_path(&self.layout.0)),
+            "StartLimitIntervalSec=0",
+            "\n[Service]",
+            "Type=oneshot",
+            "RemainAfterExit=yes",
+            &format!("ExecStart={}", self.command("want")),
+            &format!(
+                "RuntimeDirectory={}",
+                Runtime::of(self.application).intent_directory()
             ),
         ]
+        .join("\n")
+    }
+
+    fn drop_in(&self, target: &Target) -> String {
+        let runtime = Runtime::of(self.application);
+        let ours = format!("{} {}", runtime.companion_unit(), runtime.intent_unit());
+        let is_socket = target.name.ends_with(".socket");
+        let mut lines = vec![HEADING.to_owned(), "[Unit]".to_owned()];
+        // A timer's service must not make a service wanted that the operator has stopped.
+        if is_socket || target.name == self.application.unit() {
+            lines.push(format!("Wants={ours}"));
+        }
+        lines.push(format!(
+            "ConditionPathExists={}",
+            runtime.condition().display()
+        ));
+        // Sockets start before all ordinary services, so this order would be a cycle.
+        if is_socket {
+            return lines.join("\n");
+        }
+        lines.extend([format!("After={ours}"), self.required_mounts()]);
+
+        // Without the dashes, a missing file would also prevent `ExecStop=`.
+        lines.push("\n[Service]".to_owned());
+        if !self.application.fuse {
+            let file = runtime.variables(&target.name);
+            lines.push(format!("EnvironmentFile=-{}", file.display()));
+        }
+        if self.application.singleton {
+            lines.push(format!("Environment={GENERATION_VARIABLE}=0"));
+            lines.push(format!(
+                "EnvironmentFile=-{}",
+                runtime.generation().display()
+            ));
+        }
+        if let Account::Group(group) = self.account {
+            lines.push(format!("SupplementaryGroups={group}"));
+        }
+        if target.is_read_only {
+            lines.push(format!("ReadWritePaths={}", quote_path(&self.layout.0)));
+        }
+        if target.needs_restart {
+            lines.push("Restart=on-failure\nRestartSec=2".to_owned());
+        }
+        lines.join("\n")
     }
 }
 
-fn uninstall_helper() -> Result<(), String> {
-    if systemd::path_of(HELPER_UNITS[0]).exists() {
-        systemd::control(&["stop", HELPER_UNITS[0]])?;
+/// Stops the companion of a stopped service. It reads the set-up again at its next start.
+pub(super) fn stop_companion(application: &Application) -> Result<(), String> {
+    let name = Runtime::of(application).companion_unit();
+    if !Unit::show(&name)?.is_down() {
+        systemd::control(&["stop", &name])?;
     }
-    HELPER_UNITS.into_iter().try_for_each(systemd::uninstall)
+    Ok(())
 }
 
-/// Leaves the service with its original unit.
-pub(super) fn uninstall(service: &str) -> Result<(), String> {
-    systemd::uninstall(&name_of(service))?;
-    uninstall_helper()
+/// Leaves these units as their package or the operator wrote them.
+pub(super) fn remove_from<'a>(units: impl IntoIterator<Item = &'a String>) -> Result<(), String> {
+    (units.into_iter()).try_for_each(|unit| unit_files::uninstall(&name_of(unit)))
+}
+
+pub(super) fn uninstall(application: &Application, units: &[String]) -> Result<(), String> {
+    let runtime = Runtime::of(application);
+    remove_from(units)?;
+    unit_files::uninstall(&runtime.companion_unit())?;
+    unit_files::uninstall(&runtime.intent_unit())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::unit::tests::{application, unit};
     use super::*;
 
-    fn text(application: &Application, lines: &str) -> String {
-        let drop_in = DropIn {
+    fn text(application: &Application, unit: &str) -> String {
+        let files = Files {
             application,
-            unit: &unit(lines),
             layout: &Layout("/local".into()),
-            binary: "/usr/bin/sqlrep",
+            account: &Account::Own,
+            binary: Path::new("/usr/bin/sqlrep"),
         };
-        drop_in.text().unwrap() + "\n"
+        files.drop_in(&Target {
+            name: unit.to_owned(),
+            is_read_only: false,
+            needs_restart: false,
+        })
+    }
+
+    fn keys(text: &str) -> String {
+        let keys = text.lines().filter_map(|line| line.split_once('='));
+        Vec::from_iter(keys.map(|(key, _)| key)).join(" ")
     }
 
     #[test]
-    fn a_singleton_keeps_its_command_and_its_stop_signal() {
-        let text = text(&application(), "KillSignal=SIGHUP\nRestart=always");
-        for line in [
-            "RequiresMountsFor=\"/srv/my notes\"\n",
-            "Environment=\"SQLREP_MARKERS=/srv/my notes/100%%.db\"\n",
-            "ExecStart=\nExecStart=/usr/bin/sqlrep run --marker-dir=/local/markers \
-             --singleton=notes --forward=4080:8000 --stop-signal=1 -- /opt/notes serve\n",
-            "SuccessExitStatus=129 SIGHUP\n",
-            "SyslogIdentifier=notes\n",
-        ] {
-            assert!(text.contains(line), "{line} in {text}");
-        }
-        assert!(!text.contains("Restart=") && !text.contains("ReadWritePaths"));
-    }
-
-    #[test]
-    fn commands_before_the_start_get_the_library_too() {
-        let everywhere = Application {
-            singleton: false,
-            port: None,
-            ..application()
+    fn a_drop_in_has_only_the_order_the_condition_and_the_environment() {
+        let mut application = Application {
+            service: "notes@a".to_owned(),
+            files: vec!["/srv/100% notes/a.db".into()],
+            singleton: true,
+            ..Application::default()
         };
-        let text = text(
-            &everywhere,
-            "ExecStartPre=-/opt/notes migrate\nProtectSystem=strict",
+        let own = text(&application, "notes@a.service");
+        let order = "ConditionPathExists After RequiresMountsFor";
+        let environment = "EnvironmentFile Environment EnvironmentFile";
+        assert_eq!(keys(&own), format!("Wants {order} {environment}"));
+        assert!(own.contains("RequiresMountsFor=\"/srv/100%% notes\" /local\n"));
+        assert!(own.contains("=/run/sqlrep-app/notes.a/active\n"));
+        assert!(!own.contains("sqlrep.service"));
+        assert_eq!(
+            keys(&text(&application, "a.socket")),
+            "Wants ConditionPathExists"
         );
-        for line in [
-            "ExecStartPre=\nExecStartPre=-/usr/bin/sqlrep run -- /opt/notes migrate\n",
-            "Restart=on-failure\n",
-            "ReadWritePaths=/local\n",
-        ] {
-            assert!(text.contains(line), "{line} in {text}");
-        }
+        (application.singleton, application.fuse) = (false, true);
+        assert_eq!(keys(&text(&application, "clean.service")), order);
     }
 }

@@ -2,19 +2,16 @@
 //!
 //! The record is deleted last, so that the command can be repeated after a failure.
 
-use super::choices::Layout;
 use super::cluster::Member;
 use super::database::{self, set_access};
-use super::drop_in;
-use super::record::{FormerFile, Record};
-use super::service::{MOUNT_KEYS, database_name};
-use super::unit::Unit;
-use crate::client::profile::SYSTEM_DIRECTORY;
+use super::{drop_in, store, units, wrapped};
 use crate::commands::init::config::Config;
-use crate::commands::init::files::failed;
-use crate::commands::init::{files, renew, systemd};
+use crate::commands::init::files::{absolute, failed};
+use crate::commands::init::{files, node_unit, renew};
 use crate::commands::node::FirstStart;
 use crate::output::waiting;
+use crate::services::{Application, Catalog, FormerFile, Installed, Layout, PlainMount, Records};
+use crate::systemd;
 use sqlrep_pages_wire::Marker;
 use sqlrep_user_file::UserFile;
 use sqlrep_user_file::paths::{remove_if_exists, sync_parent, with_suffix};
@@ -30,68 +27,142 @@ const STOP_WAIT: (u32, Duration) = (30, Duration::from_millis(500));
 /// One of the application's files.
 struct Mounted<'a> {
     former: &'a FormerFile,
-    database: Option<&'a str>,
+    database: Option<String>,
     marker: PathBuf,
 }
 
-pub(in crate::commands::init) fn run(directory: &Path) -> Result<String, String> {
-    let mut config = Config::read(directory)?;
-    let record = Record::read(directory)?.ok_or(
-        "sqlrep init has recorded no application on this machine; for another mount, run sqlrep \
-         backup with its path",
-    )?;
-    let is_service = directory == Path::new(SYSTEM_DIRECTORY);
-    let layout = Layout::of(directory, is_service)?;
-    let service = record.application.as_ref().map(|it| &it.service);
-    let unit = service.filter(|_| is_service && systemd::is_running());
-    if let Some(service) = unit {
-        Unit::show(service)?.check_stopped()?;
-    }
-    let mounted = Vec::from_iter(record.files.iter().enumerate().map(|(at, former)| Mounted {
-        former,
-        database: database_name(at, &former.path),
-        marker: match service {
-            Some(_) => layout.marker(&former.path),
-            None => former.path.clone(),
-        },
-    }));
-    let mut lines = restore_files(&mounted, &Member::of(directory)?)?;
-    if let (Some((owner, mode)), Some(first)) = (record.directory, record.files.first()) {
-        let parent = first.path.with_file_name("");
-        let restored = File::open(&parent).and_then(|it| set_access(&it, Some(owner), mode));
-        restored.map_err(failed(&parent))?;
-    }
-    if let Some(service) = unit {
-        drop_in::uninstall(service)?;
-        systemd::reload()?;
-        lines.push(format!("{service} has its original unit again."));
-    }
-    let data = PathBuf::from(config.require("data-dir")?);
-    if let Some(FirstStart::MoveIn(_)) = FirstStart::read(&data)? {
-        let form = serde_json::json!(FirstStart::Form).to_string();
-        files::replace(&data.join(FirstStart::FILE), &form)?;
-    }
-    config.0.retain(|key, _| match service {
-        Some(_) => !MOUNT_KEYS.contains(&key),
-        // The other keys may also serve mounts that the operator has added.
-        None => key != "mount",
-    });
-    config.update(directory)?;
-    for file in &mounted {
-        remove_mount(file).map_err(failed(&file.marker))?;
-    }
-    for own in [layout.daemon(), layout.library()] {
-        if own.exists() {
-            fs::remove_dir_all(&own).map_err(failed(&own))?;
+pub(in crate::commands::init) fn run(
+    directory: &Path,
+    service: Option<&str>,
+) -> Result<String, String> {
+    let directory = Path::new(&absolute(directory)?).to_owned();
+    let mut config = Config::read(&directory)?;
+    let records = Records::read(&directory)?;
+    let all = Vec::from_iter(records.all());
+    let mut lines = match (service, &all[..], &records.plain) {
+        (Some(name), ..) => {
+            remove_service(&directory, records.require(name)?, &records, &mut config)?
         }
-    }
-    lines.extend(renew::store_application(directory, None)?);
-    Record::remove(directory)?;
-    lines.push(systemd::restart_node(is_service)?);
+        (None, [only], None) => remove_service(&directory, only, &records, &mut config)?,
+        (None, _, Some(plain)) => remove_plain(&directory, plain, &mut config)?,
+        (None, [], None) => {
+            return Err(
+                "sqlrep init has recorded no application on this machine; for another \
+                mount, run sqlrep backup with its path"
+                    .to_owned(),
+            );
+        }
+        (None, several, None) => {
+            let names = Vec::from_iter(several.iter().map(|it| &*it.application.service));
+            return Err(format!("add --service with one of {}", names.join(", ")));
+        }
+    };
+    lines.push(node_unit::restart(&directory)?);
     lines.push(
         "Writes are no longer replicated, so start the application on one machine only.".into(),
     );
     Ok(lines.join("\n") + "\n")
+}
+
+fn remove_plain(
+    directory: &Path,
+    plain: &PlainMount,
+    config: &mut Config,
+) -> Result<Vec<String>, String> {
+    let mounted = Vec::from_iter(plain.files.iter().map(|former| Mounted {
+        former,
+        database: None,
+        marker: former.path.clone(),
+    }));
+    let lines = restore_files(&mounted, &Member::of(directory)?)?;
+    if let (Some((owner, mode)), Some(first)) = (plain.directory, plain.files.first()) {
+        let parent = first.path.with_file_name("");
+        let restored = File::open(&parent).and_then(|it| set_access(&it, Some(owner), mode));
+        restored.map_err(failed(&parent))?;
+    }
+    // The other keys may also serve mounts that the operator has added.
+    config.0.remove("mount");
+    unmount(directory, &mounted, config)?;
+    store::remove(directory, Records::PLAIN)?;
+    Ok(lines)
+}
+
+fn remove_service(
+    directory: &Path,
+    service: &Installed,
+    records: &Records,
+    config: &mut Config,
+) -> Result<Vec<String>, String> {
+    let application = &service.application;
+    let name = &application.service;
+    let layout = Layout::of(directory, application);
+    let has_units = node_unit::applies_to(directory);
+    if has_units {
+        units::check_stopped(application, &service.units)?;
+        drop_in::stop_companion(application)?;
+    }
+    let mounted = Vec::from_iter(service.files.iter().map(|former| Mounted {
+        former,
+        database: application.database(&former.path),
+        marker: layout.marker(&former.path),
+    }));
+    let member = Member::of(directory)?;
+    let mut lines = restore_files(&mounted, &member)?;
+    if has_units {
+        drop_in::uninstall(application, &service.units)?;
+        lines.push(format!("{name} has its original unit again."));
+    }
+    if records.is_wrapped(name) {
+        wrapped::uninstall(&layout)?;
+        wrapped::unconfigure(application, &layout, config);
+    }
+    if has_units {
+        systemd::reload()?;
+    }
+    let mut others = records.services.clone();
+    others.retain(|it| it.application.service != *name);
+    if others.is_empty() {
+        config.0.remove("services");
+    }
+    unmount(directory, &mounted, config)?;
+    for own in [layout.daemon(), layout.library(), layout.library_cache()] {
+        if own.exists() {
+            fs::remove_dir_all(&own).map_err(failed(&own))?;
+        }
+    }
+
+    let mut catalog = Catalog::default();
+    catalog.merge([&Application {
+        is_removed: true,
+        revision: application.revision.saturating_add(1),
+        ..application.clone()
+    }]);
+    member.publish(&catalog, false)?;
+    lines.extend(renew::store_services(directory, &catalog)?);
+    match others.is_empty() {
+        true => store::remove(directory, Records::SERVICES)?,
+        false => store::write_services(directory, &others)?,
+    }
+    if records.is_wrapped(name) {
+        store::remove(directory, Records::PLAIN)?;
+    }
+    Ok(lines)
+}
+
+/// Stores `config`, and deletes the node's files for the mounts.
+fn unmount(directory: &Path, mounted: &[Mounted<'_>], config: &Config) -> Result<(), String> {
+    let data = PathBuf::from(config.require("data-dir")?);
+    if let Some(FirstStart::MoveIn(mut seeds)) = FirstStart::read(&data)? {
+        seeds.retain(|seed| !mounted.iter().any(|it| it.marker == *seed));
+        let first = match seeds.is_empty() {
+            true => FirstStart::Form,
+            false => FirstStart::MoveIn(seeds),
+        };
+        let text = serde_json::json!(first).to_string();
+        files::replace(&data.join(FirstStart::FILE), &text)?;
+    }
+    config.update(directory)?;
+    (mounted.iter()).try_for_each(|file| remove_mount(file).map_err(failed(&file.marker)))
 }
 
 /// Returns a line for each file.
@@ -118,7 +189,7 @@ fn restore_files(mounted: &[Mounted<'_>], member: &Member) -> Result<Vec<String>
                 let wait = || wait_until_unused(mounted, member);
                 waiting::show("checking that the application has stopped", wait)?;
             }
-            replace(file, |draft| member.export(file.database, draft))?;
+            replace(file, |draft| member.export(file.database.as_deref(), draft))?;
         }
         lines.push(format!("{} is an ordinary file again.", path.display()));
     }
@@ -127,7 +198,7 @@ fn restore_files(mounted: &[Mounted<'_>], member: &Member) -> Result<Vec<String>
 
 /// The file would lack any later write through the cluster.
 fn wait_until_unused(mounted: &[Mounted<'_>], member: &Member) -> Result<(), String> {
-    let databases = Vec::from_iter(mounted.iter().map(|it| it.database));
+    let databases = Vec::from_iter(mounted.iter().map(|it| it.database.as_deref()));
     let timer = Builder::new_current_thread().enable_time().build();
     let timer = timer.map_err(|error| format!("failed to start a runtime: {error}"))?;
     let mut waits = 0;

@@ -1,14 +1,13 @@
 //! `--mount` without `--service`, which puts the node's marker at the application's own path.
 
 use super::applied::{Applied, kept_note};
-use super::choices::Attributes;
 use super::cluster::Cluster;
-use super::database::{self, Found, Owner};
-use super::record::{FormerFile, Record};
+use super::database::{self, Found};
 use crate::commands::init::arguments::ApplicationArguments;
 use crate::commands::init::config::Config;
-use crate::commands::init::directories::{Directories, look_up};
+use crate::commands::init::directories::Directories;
 use crate::commands::init::files::{absolute, failed};
+use crate::services::{Attributes, FormerFile, Owner, PlainMount, look_up};
 use sqlrep_user_file::paths::{MOVED, check_free, with_suffix};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -72,9 +71,10 @@ impl Plain {
         self,
         directories: &Directories,
         cluster: &Cluster,
-    ) -> Result<Applied, String> {
-        let mut notes = directories.prepare_mount(self.user.as_deref())?;
-        let mut seeds = Vec::new();
+        applied: &mut Applied,
+    ) -> Result<(), String> {
+        let notes = directories.prepare_mount(self.user.as_deref())?;
+        applied.notes.extend(notes);
         let mut former = FormerFile {
             path: self.path.clone(),
             owner: self.user.as_deref().map(look_up).transpose()?,
@@ -94,19 +94,15 @@ impl Plain {
                 }
             } else {
                 found.hand_over(directories.service)?;
-                seeds.push(self.path.clone());
+                applied.seeds.insert(self.path.clone());
             }
-            notes.push(kept_note(&self.path, &kept, cluster));
+            applied.notes.push(kept_note(&self.path, &kept, cluster));
         }
-        Ok(Applied {
-            record: Record {
-                application: None,
-                files: vec![former],
-                directory: self.directory.filter(|_| self.user.is_some()),
-            },
-            seeds,
-            notes,
-            command: None,
-        })
+        applied.plain = Some(PlainMount {
+            application: None,
+            files: vec![former],
+            directory: self.directory.filter(|_| self.user.is_some()),
+        });
+        Ok(())
     }
 }

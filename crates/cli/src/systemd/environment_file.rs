@@ -1,7 +1,8 @@
 //! Reads a file of variables as systemd's `EnvironmentFile=` does; see systemd.exec(5).
 //!
-//! systemd skips an assignment to an invalid name, as in `export NAME=value`. Here that is an
-//! error, because the node would silently lack the variable. No error quotes a value.
+//! systemd skips an assignment to an invalid name, as in `export NAME=value`. In the node's
+//! file that is an error, because the node would silently lack the variable. No error quotes a
+//! value.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -10,9 +11,14 @@ use std::str::Chars;
 const BLANKS: [char; 2] = [' ', '\t'];
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
-/// Returns the last value of each variable.
-pub(super) fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let mut variables = BTreeMap::new();
+/// Returns the last value of each variable. Fails at an assignment that systemd would skip.
+pub(crate) fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
+    assignments(text).into_iter().collect()
+}
+
+/// Returns the name and the value of each assignment, or why systemd skips it.
+pub(super) fn assignments(text: &str) -> Vec<Result<(String, String), String>> {
+    let mut assignments = Vec::new();
     let mut input = Input {
         rest: text.chars().peekable(),
         line: 1,
@@ -25,12 +31,27 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
             input.take_line_until('\n');
         } else if input.rest.next_if_eq(&'=').is_some() {
             let name = start.trim_end_matches(BLANKS);
-            check_name(name).map_err(|why| format!("line {line} {why}"))?;
-            variables.insert(name.to_owned(), input.take_value());
+            let value = input.take_value();
+            assignments.push(match check_name(name) {
+                Ok(()) => Ok((name.to_owned(), value)),
+                Err(why) => Err(format!("line {line} {why}")),
+            });
         }
         input.next_char();
     }
-    Ok(variables)
+    assignments
+}
+
+/// Returns the line that gives a variable exactly this value.
+pub(crate) fn line(name: &str, value: &str) -> String {
+    let mut line = format!("{name}=\"");
+    for letter in value.chars() {
+        if "\"\\`$".contains(letter) {
+            line.push('\\');
+        }
+        line.push(letter);
+    }
+    line + "\"\n"
 }
 
 fn check_name(name: &str) -> Result<(), &'static str> {
@@ -131,6 +152,12 @@ mod tests {
         ] {
             assert_eq!(parse(text).unwrap()["A"], value, "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_written_value_is_read_unchanged() {
+        let value = " a \"b\" 'c' \\n $D `e`\n# f\\";
+        assert_eq!(parse(&line("A", value)).unwrap()["A"], value);
     }
 
     #[test]

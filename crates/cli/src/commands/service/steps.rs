@@ -1,0 +1,26 @@
+//! `sqlrep companion`, which is every command of sqlrep's own units for a service.
+
+use super::arguments::{CompanionArguments, Step};
+use super::{environment, installed};
+use crate::commands::library::replace_file;
+use crate::output::logging::{self, LEVEL_QUIET, LogFormat};
+use crate::services::Runtime;
+use crate::supervisor::companion;
+use sqlrep_env::Env;
+use std::error::Error;
+
+pub(super) fn run(arguments: &CompanionArguments) -> Result<(), Box<dyn Error>> {
+    let level = std::env::var("SQLREP_LOG_LEVEL");
+    logging::start(LogFormat::Text, level.as_deref().unwrap_or(LEVEL_QUIET))?;
+    let (service, layout) = installed::find(&arguments.service)?;
+    match arguments.step {
+        Step::Want => {
+            environment::write(&service, &layout)?;
+            let start = Env::real().entropy.next().to_string();
+            let intent = Runtime::of(&service.application).intent();
+            Ok(replace_file(&intent, start.as_bytes())?)
+        }
+        Step::Run => companion::run(service, layout),
+        Step::Fence => companion::fence(&service),
+    }
+}

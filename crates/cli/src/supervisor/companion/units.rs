@@ -1,0 +1,161 @@
+//! Starts and stops a service's units through systemd.
+//!
+//! Removing the start condition isn't enough to keep a unit down, because systemd 257 skips
+//! conditions at an automatic restart. The end of a turn therefore queues stop jobs until all units
+//! are down.
+
+use super::blocking;
+use crate::services::{Installed, Runtime};
+use crate::supervisor::deadline::Deadline;
+use crate::systemd::{Unit, control_units, environment_file};
+use sqlrep_pages_wire::singleton::GENERATION_VARIABLE;
+use sqlrep_user_file::paths::remove_if_exists;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The interval at which units that are stopping are looked at.
+const STOP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Time after which a fence no longer waits for killed processes, as on storage that hangs.
+const KILL_MAX: Duration = Duration::from_secs(30);
+
+pub(super) struct Units {
+    runtime: Runtime,
+    /// The service's own unit is the first.
+    names: Vec<String>,
+}
+
+async fn control(words: &'static [&str], units: &[String]) -> Result<(), String> {
+    let units = units.to_vec();
+    blocking(move || control_units(words, &units).map(drop)).await
+}
+
+/// Runs a command that fails for a unit which isn't loaded or has no process.
+async fn control_if_possible(words: &'static [&str], units: &[String]) {
+    if let Err(error) = control(words, units).await {
+        tracing::debug!(%error, "systemd had nothing to do");
+    }
+}
+
+/// Writes or deletes a file in `/run`.
+fn set_file(path: &Path, text: Option<&str>) -> Result<(), String> {
+    let done = match text {
+        Some(text) => std::fs::write(path, text),
+        None => remove_if_exists(path),
+    };
+    done.map_err(|error| format!("failed to change {}: {error}", path.display()))
+}
+
+impl Units {
+    pub(super) fn of(service: &Installed) -> Self {
+        Self {
+            runtime: Runtime::of(&service.application),
+            names: service.units.clone(),
+        }
+    }
+
+    /// Returns `None` if systemd doesn't respond, as while it executes itself again.
+    pub(super) async fn show(names: &[String]) -> Option<Vec<Unit>> {
+        let names = names.to_vec();
+        let shown = blocking(move || Unit::show_all(&names)).await;
+        shown
+            .inspect_err(|error| tracing::warn!(%error, "failed to ask systemd; retrying"))
+            .ok()
+    }
+
+    /// Without a generation, the drop-in gives a singleton one with which no commit succeeds.
+    pub(super) fn set_generation(&self, generation: Option<u64>) -> Result<(), String> {
+        let line =
+            generation.map(|it| environment_file::line(GENERATION_VARIABLE, &it.to_string()));
+        set_file(&self.runtime.generation(), line.as_deref())
+    }
+
+    /// Starts the service, and those of its other units that a boot would start. Returns the names.
+    pub(super) async fn start(&self) -> Result<Vec<String>, String> {
+        let others = loop {
+            match Self::show(&self.names[1..]).await {
+                Some(others) => break others,
+                None => sleep(STOP_INTERVAL).await,
+            }
+        };
+        let is_enabled = |unit: &Unit| unit.property("UnitFileState").starts_with("enabled");
+        let mut started = vec![self.names[0].clone()];
+        started.extend(others.into_iter().filter(is_enabled).map(|it| it.name));
+        set_file(&self.runtime.condition(), Some(""))?;
+        // This also forgets the starts that count toward a unit's limit.
+        control_if_possible(&["reset-failed"], &self.names).await;
+        // A socket can't start after its service has. An operator's stop job must not be replaced.
+        let mut ordered = started.clone();
+        ordered.sort_by_key(|name| !name.ends_with(".socket"));
+        if let Err(error) = control(&["start", "--no-block", "--job-mode=fail"], &ordered).await {
+            // A service that stays down is a failure like any other.
+            tracing::warn!(%error, "failed to start the service");
+        }
+        Ok(started)
+    }
+
+    pub(super) fn may_start(&self) -> bool {
+        self.runtime.condition().exists()
+    }
+
+    pub(super) fn forbid_starts(&self) {
+        if let Err(error) = set_file(&self.runtime.condition(), None) {
+            tracing::error!(%error, "failed to forbid starts of the service");
+        }
+    }
+
+    /// Queues a stop job for each unit that runs. Returns whether all have already stopped.
+    ///
+    /// A start that is only queued is left to its condition, because a stop job would make the
+    /// operator's `systemctl start` fail.
+    async fn request_stop(&self) -> bool {
+        let Some(units) = Self::show(&self.names).await else {
+            return false;
+        };
+        let needs_job = |unit: &&Unit| match unit.property("ActiveState") {
+            "inactive" | "failed" => false,
+            // Without a job, the unit has crashed, and would be restarted.
+            "deactivating" => unit.property("Job").is_empty(),
+            _ => true,
+        };
+        let running = Vec::from_iter(units.iter().filter(needs_job).map(|it| it.name.clone()));
+        // An ordinary stop would also stop the unit that records the operator's intent.
+        let words = &["stop", "--no-block", "--job-mode=ignore-requirements"];
+        if let Err(error) = control(words, &running).await {
+            tracing::warn!(%error, "failed to stop the service; retrying");
+        }
+        // During a shutdown, a socket stops only after this process, so nothing may wait for one.
+        units.iter().all(|unit| unit.is_socket() || unit.is_down())
+    }
+
+    /// Stops the units in their own time.
+    pub(super) async fn stop(&self) {
+        self.forbid_starts();
+        while !self.request_stop().await {
+            sleep(STOP_INTERVAL).await;
+        }
+    }
+
+    /// Stops the units, and kills all that is left of them at `kill_at`.
+    pub(super) async fn fence(&self, kill_at: &Deadline) {
+        tokio::select! {
+            biased;
+            () = self.stop() => {}
+            () = kill_at.wait() => {}
+        }
+        // With `KillMode=process`, even a stopped unit has processes. Each further kill ends a
+        // command that systemd runs after the stop.
+        let mut services = self.names.clone();
+        services.retain(|name| !name.ends_with(".socket"));
+        let given_up = kill_at.after(KILL_MAX);
+        loop {
+            control_if_possible(&["kill", "--signal=KILL"], &services).await;
+            if self.request_stop().await || given_up.has_passed() {
+                break;
+            }
+            sleep(STOP_INTERVAL).await;
+        }
+        control_if_possible(&["reset-failed"], &services).await;
+    }
+}
