@@ -1,18 +1,20 @@
-"""Three machines with one application, and the commands of the guide that sets them up."""
+"""Three machines with an application, and the commands of the guide that sets them up."""
 
 import json
 import re
 import shutil
+import time
 import uuid
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from commands import CommandError, until
+from commands import CommandError, check_time, until
 from machine import NAMES, Machine
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/applications/three-machines.md"
 EXAMPLE_FLAGS = "--service notes --mount /srv/notes/notes.db"
+FURTHER_FLAGS = "--service wiki --mount /srv/wiki/wiki.db"
 SECRET = "/etc/sqlrep/cluster-secret"
 
 
@@ -45,6 +47,8 @@ class Deployment:
         self.machines: dict[str, Machine] = {}
         self.shared: dict[str, Path] = {}
         self.secret = ""
+        # A binary that new machines get in place of the package's.
+        self.binary: Path | None = None
         self.share("/srv/backup")
 
     def share(self, path: str) -> None:
@@ -52,7 +56,7 @@ class Deployment:
         self.shared[path].mkdir()
         self.shared[path].chmod(0o777)
 
-    def new_machine(self, name: str) -> Machine:
+    def new_machine(self, name: str, has_package: bool = True) -> Machine:
         """Does what the guide expects before it begins, in place of any machine with that name."""
         if name in self.machines:
             self.machines.pop(name).destroy()
@@ -60,15 +64,21 @@ class Deployment:
         self.machines[name] = machine
         shutil.copy(self.package, machine.path("/root/sqlrep.deb"))
         machine.boot()
-        machine.run("dpkg --install sqlrep.deb")
+        # The shared backup needs the same ID for the node's user, however that is created.
         self.install(machine)
+        machine.run("dpkg -i sqlrep.deb" if has_package else "dpkg --extract sqlrep.deb copy")
+        if self.binary:
+            shutil.copy(self.binary, machine.path("/usr/bin/sqlrep"))
         return machine
 
-    def follow(self, machine: Machine, heading: str, block: int = 0) -> str:
-        """Runs a block of the guide, with the names of this application and this machine."""
+    def follow(self, machine: Machine, heading: str, block: int = 0, further: str = "") -> str:
+        """Runs a block of the guide for this machine, and the flags of a `further` service."""
         script = guide_blocks(heading)[block].replace(EXAMPLE_FLAGS, self.flags)
+        if further:
+            script = script.replace(FURTHER_FLAGS, further)
+            script = re.sub(r"(?m) wiki$", f" {further.split()[1]}", script)
         script = script.replace("s3://bucket/app", "/srv/backup/app")
-        script = re.sub(r"(?m) notes$", f" {self.service}", script)
+        script = re.sub(r"(?m) notes(?= |$)", f" {self.service}", script)
         script = re.sub(r"--address \w+", f"--address {machine.name}", script)
         if "--secret" in script:
             machine.write("/root/cluster-secret", self.secret)
@@ -92,7 +102,37 @@ class Deployment:
     def states(self, name: str) -> dict[str, str]:
         """Returns the state of the application on each machine."""
         mounts = self.status(name)["mounts"]
-        return {it["node"]: it["application"]["state"] for it in mounts if not it["database"]}
+        own = [it for it in mounts if it["application"]["name"] == self.service]
+        return {it["node"]: it["application"]["state"] for it in own}
+
+    def active(self, asking: str = "db2") -> Machine:
+        """Waits until exactly one machine runs the singleton, and returns it."""
+
+        def find() -> Machine | None:
+            running = [name for name, state in self.states(asking).items() if state == "running"]
+            return self.machines[running[0]] if len(running) == 1 else None
+
+        return until("one instance", find)
+
+    def standbys(self) -> list[Machine]:
+        active = self.active()
+        return [machine for machine in self.machines.values() if machine is not active]
+
+    def run_everywhere(self, script: str) -> None:
+        for machine in self.machines.values():
+            machine.run(script)
+
+    def wait_for_problem(self, kind: str, fragment: str) -> None:
+        """The manual promises each problem within a minute."""
+        began = time.monotonic()
+
+        def is_listed() -> bool:
+            problems = self.status("db2")["problems"]
+            return any(it["kind"] == kind and fragment in it["message"] for it in problems)
+
+        until(kind, is_listed)
+        check_time(f"until {kind}", time.monotonic() - began, 60)
+        expect_failure(self.machines["db2"], "sqlrep status --check", kind)
 
     def wait_until_healthy(self) -> None:
         def has_three_voters() -> bool:
@@ -119,8 +159,8 @@ class Deployment:
     def print_logs(self) -> None:
         for name, machine in self.machines.items():
             if machine.first_process:
-                units = f"-u sqlrep -u {self.service} -u 'sqlrep-fuse*'"
-                print(f"--- {name}", machine.run(f"journalctl --no-pager -n 40 {units}"), sep="\n")
+                units = f"-u sqlrep -u {self.service} -u 'sqlrep-*'"
+                print(f"--- {name}", machine.run(f"journalctl --no-pager -n 60 {units}"), sep="\n")
 
     def destroy(self) -> None:
         while self.machines:

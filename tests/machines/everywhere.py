@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 from commands import until
-from deployment import SECRET, Deployment, expect_failure
+from deployment import Deployment, expect_failure
 from load import Load, request
 from machine import HOSTS, NAMES, Machine
 
@@ -40,9 +40,8 @@ def mistakes_change_nothing(machine: Machine) -> None:
     expect_failure(machine, init.replace("notes.db", "note.db"), f"the database {DATABASE} does")
     expect_failure(machine, init.replace("notes.db", "data/notes.db"), f"{DATABASE} does")
     expect_failure(machine, init.replace("--service notes", "--service note"), "no unit")
-    expect_failure(machine, init.replace("=false", "=true"), "ExecStartPre=")
-    override(machine, "Type=notify")
-    expect_failure(machine, init, "Type=")
+    override(machine, "RestrictAddressFamilies=AF_INET\nInaccessiblePaths=/var/lib")
+    expect_failure(machine, init, "RestrictAddressFamilies=", "InaccessiblePaths=")
     remove_override(machine)
     machine.run("rmdir /etc/systemd/system/notes.service.d; systemctl start notes")
     assert machine.run(state) == before
@@ -79,6 +78,13 @@ def unreplicated_writes_are_noticed(site: Deployment, load: Load) -> None:
     site.wait_until_healthy()
 
 
+def a_stopped_node_stays_stopped(machine: Machine) -> None:
+    machine.run("systemctl stop sqlrep; systemctl restart --no-block notes")
+    until("the start", lambda: "activating" in machine.run("systemctl show -P ActiveState notes"))
+    assert machine.run("systemctl show -P ActiveState sqlrep") == "inactive\n"
+    machine.run("systemctl start sqlrep")
+
+
 def add_again(site: Deployment) -> None:
     """The cluster still has its tables, and each machine has the file that was moved out."""
     db1, *others = site.machines.values()
@@ -91,8 +97,7 @@ def add_again(site: Deployment) -> None:
         db1.run(f"sqlrep shell -c 'DROP TABLE {table}'")
     db1.run(f"sqlrep init {FLAGS}; systemctl enable --now sqlrep notes")
     for machine in others:
-        machine.write("/root/cluster-secret", db1.run(f"cat {SECRET}"))
-        machine.run(f"rm {DATABASE}; sqlrep init --secret cluster-secret")
+        machine.run(f"rm {DATABASE}; sqlrep init")
         machine.run("systemctl enable --now sqlrep notes")
 
 
@@ -117,6 +122,9 @@ def test(site: Deployment) -> None:
     assert site.states("db1") == dict.fromkeys(NAMES, "running")
     unreplicated_writes_are_noticed(site, load)
 
+    a_stopped_node_stays_stopped(db3)
+    load.add(*ADDRESSES)
+
     print("losing and replacing the leader")
     assert site.status("db2")["status"]["store"]["leader"]["node_id"] == "db1"
     with load.running(ADDRESSES, pause_max=10):
@@ -138,7 +146,7 @@ def test(site: Deployment) -> None:
     until("the backup", lambda: "up to date" in db2.run("sqlrep status"))
     site.follow(db2, "Restoring the backup")
     assert load.acknowledged.keys() <= set(
-        db2.run("sqlite3 restored.db 'SELECT * FROM note'").split()
+        db2.run("sqlite3 restored/notes.db 'SELECT * FROM note'").split()
     )
     site.lose_all_and_restore()
     load.add(*ADDRESSES)

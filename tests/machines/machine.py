@@ -12,16 +12,26 @@ NAMES = ["db1", "db2", "db3"]
 HOSTS = {name: f"10.77.0.{number}" for number, name in enumerate(NAMES, 11)}
 PACKAGES = "systemd-sysv,dbus,iproute2,procps,ca-certificates,fuse3,curl,sqlite3,sudo"
 APPLICATIONS = "python3-django,gunicorn"
+# Machines have no network, so they install these from the base system's cache.
+ROUNDCUBE = "roundcube-core roundcube-sqlite3 php-fpm nginx"
+DOWNLOADS = f"ntfy {ROUNDCUBE}"
+RELEASE = "trixie"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
 
 
 def create_base(base: Path) -> None:
     """Installs Debian, unless an earlier run has completed that."""
-    if (base / "usr/bin/gunicorn").exists() and not (base / "debootstrap").exists():
+    done = base / "root/complete"
+    contents = f"{RELEASE} {PACKAGES} {APPLICATIONS} {DOWNLOADS}"
+    if done.exists() and done.read_text() == contents:
         return
     shutil.rmtree(base, ignore_errors=True)
     include = f"--include={PACKAGES},{APPLICATIONS}"
-    run("debootstrap", "--variant=minbase", include, "bookworm", base, timeout=1800)
+    run("debootstrap", "--variant=minbase", include, RELEASE, base, timeout=1800)
+    download = ["apt-get", "install", "--yes", "--download-only", "--no-install-recommends"]
+    run("chroot", base, "apt-get", "update")
+    run("chroot", base, *download, *DOWNLOADS.split(), timeout=1800)
+    done.write_text(contents)
 
 
 def create_network() -> None:
@@ -110,6 +120,14 @@ class Machine:
         enter = ["nsenter", "--all", "--root", f"--target={self.first_process}"]
         shell = ["env", "-i", "-C", "/root", f"PATH={PATH}", "HOME=/root", "bash", "-ec"]
         return run(*enter, *shell, f"exec 2>&1; {script}", stdin=stdin)
+
+    def install(self, packages: str) -> None:
+        flags = "--yes --reinstall --no-download --no-install-recommends"
+        self.run(f"DEBIAN_FRONTEND=noninteractive apt-get install {flags} {packages}")
+
+    def main_process(self, unit: str) -> int:
+        """Returns 0 if the unit has none."""
+        return int(self.run(f"systemctl show --property=MainPID --value {unit}"))
 
     def kill(self) -> None:
         """Cuts the network first, so that the other machines see no connection end."""

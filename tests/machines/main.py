@@ -12,12 +12,16 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import converted
 import everywhere
+import ntfy
+import packaged
 import singleton
 from deployment import GUIDE, Deployment
+from load import Load
 from machine import create_base, create_network
 
-CASES = ["django", "pocketbase"]
+CASES = ["django", "pocketbase", "packages", "conversion"]
 GUIDE_WORDS_MAX = 900
 
 
@@ -27,6 +31,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--prepare", action="store_true", help="only install Debian there")
     parser.add_argument("--package", type=Path, help="sqlrep's Debian package")
     parser.add_argument("--pocketbase", type=Path, help="PocketBase's binary")
+    parser.add_argument("--released", type=Path, help="the binary of sqlrep's last release")
     parser.add_argument("cases", nargs="*", default=CASES, help=f"default: {' '.join(CASES)}")
     options = parser.parse_args()
     if unknown := set(options.cases) - set(CASES):
@@ -62,9 +67,18 @@ def main() -> None:
         create = partial(Deployment, Path(work), options.base, options.package)
         if "django" in options.cases:
             run_case(create(everywhere.FLAGS, everywhere.install), everywhere.test)
+        pocketbase = partial(singleton.install, options.pocketbase)
         if "pocketbase" in options.cases:
-            install = partial(singleton.install, options.pocketbase)
-            run_case(create(singleton.FLAGS, install), singleton.test)
+            run_case(create(singleton.FLAGS, pocketbase), singleton.test)
+        if "packages" in options.cases:
+            run_case(create(ntfy.FLAGS, packaged.install), packaged.test)
+        if "conversion" in options.cases:
+            convert = partial(converted.test, options.released)
+            site = create(f"{ntfy.FLAGS} --mount {ntfy.ACCOUNTS}", ntfy.install)
+            run_case(site, partial(convert, ntfy.new_load()))
+            site = create(singleton.FLAGS, pocketbase)
+            site.share(singleton.DIRECTORY)
+            run_case(site, partial(convert, Load(singleton.write, singleton.read)))
 
 
 if __name__ == "__main__":

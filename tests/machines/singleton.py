@@ -15,6 +15,7 @@ DATABASES = f"--mount {DIRECTORY}/data.db --mount {DIRECTORY}/auxiliary.db"
 FLAGS = f"--service pocketbase {DATABASES} --port 8090 --fuse"
 ADDRESSES = [f"{address}:4080" for address in HOSTS.values()]
 DIRECT = f"{HOSTS['db1']}:8090"
+ENTRANCE = "fuse/.data.db-fuse/mount/views/db"
 RECORDS = "/api/collections/notes/records"
 ATTRIBUTES = f"stat -c '%n %F %U %G %a' {DIRECTORY} {DIRECTORY}/*.db; systemctl cat pocketbase"
 
@@ -83,12 +84,19 @@ def test(site: Deployment) -> None:
     site.follow(site.new_machine("db1"), "Losing a machine")
     site.wait_until_healthy()
 
-    print("killing the supervisor")
-    [active] = [name for name, state in site.states("db2").items() if state == "running"]
+    print("killing the companion")
     with load.running(ADDRESSES, pause_max=20):
-        site.machines[active].run("systemctl kill --kill-whom=main --signal=KILL pocketbase")
+        site.active().run("systemctl kill --kill-whom=main --signal=KILL sqlrep-app@pocketbase")
     load.add(*ADDRESSES)
     site.wait_until_healthy()
+
+    print("running an admin command while the service is stopped")
+    site.run_everywhere("systemctl stop pocketbase")
+    add = f"pocketbase superuser create admin@example.com secret-1234 --dir {DIRECTORY}"
+    until("the command", lambda: db2.run(f"sqlrep exec pocketbase -- {add}"))
+    assert "admin@example.com" in db3.run("sqlrep shell -c 'SELECT email FROM _superusers'")
+    expect_failure(db2, f"runuser -u nobody -- head /var/lib/sqlrep-mounts/{ENTRANCE}", "denied")
+    site.run_everywhere("systemctl start pocketbase")
 
     print("restoring")
     site.lose_all_and_restore()
@@ -102,7 +110,7 @@ def test(site: Deployment) -> None:
     db1 = site.machines["db1"]
     assert db1.run(ATTRIBUTES) == original
     left = db1.run("ls /etc/systemd/system; cat /proc/mounts")
-    assert "sqlrep-fuse" not in left and "sqlrep-mounts" not in left, left
+    assert "sqlrep-app" not in left and "sqlrep-mounts" not in left, left
     db1.run("systemctl start pocketbase")
     load.add(DIRECT)
     load.check(DIRECT)

@@ -5,14 +5,15 @@
 //!   package sqlrep ─► install Debian and PocketBase ─► new namespaces ─► tests/machines/main.py
 //! ```
 //!
-//! Requires root, FUSE, debootstrap, systemd-nspawn and go. Debian and PocketBase are kept in the
-//! target directory.
+//! Requires root, FUSE, debootstrap, systemd-nspawn and go. Debian, PocketBase and the last release
+//! are kept in the target directory.
 
 use crate::dist::package_for_tests;
 use crate::task::{
     TaskResult, build_sqlrep, exit_code, run_command, take_option, target_dir, temporary_directory,
 };
 use crate::tree::Tree;
+use crate::upgrade::build_release;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -53,5 +54,8 @@ fn run_tests(root: &Path, mut words: Vec<&str>) -> TaskResult<()> {
     let mut tests = script(&[&["unshare"], &namespaces[..], &["python3"]].concat());
     tests.arg("--package").arg(package);
     tests.arg("--pocketbase").arg(cache.join("bin/base"));
+    if words.is_empty() || words.contains(&"conversion") {
+        tests.arg("--released").arg(build_release(root)?);
+    }
     run_command("tests/machines/main.py", tests.args(words))
 }

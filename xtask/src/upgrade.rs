@@ -59,7 +59,7 @@ fn extract_release(root: &Path) -> TaskResult<PathBuf> {
 
 /// Builds the binary of the last release. The extracted files have the time of their commit, so
 /// cargo builds it only once.
-fn build_release(root: &Path) -> TaskResult<PathBuf> {
+pub(crate) fn build_release(root: &Path) -> TaskResult<PathBuf> {
     let directory = extract_release(root)?;
     let mut cargo = cargo(&directory);
     cargo

@@ -28,7 +28,7 @@ pub(crate) fn node_variables(is_service: bool) -> Result<impl Fn(&str) -> Option
     let path = Path::new(SERVICE_VARIABLES);
     let file = match is_service && path.exists() {
         true => environment_file::parse(&read(path)?)
-            .map_err(|why| format!("invalid {SERVICE_VARIABLES}: {why}"))?,
+            .map_err(|why| format!("invalid credentials in {SERVICE_VARIABLES}: {why}"))?,
         false => BTreeMap::new(),
     };
     Ok(move |name: &str| match is_service {

@@ -91,7 +91,24 @@ impl Directories {
         for path in [&self.data].into_iter().chain(&self.backup) {
             self.create(path)?;
         }
-        self.write_drop_in()
+        let mut notes = self.write_drop_in()?;
+        notes.extend(self.foreign_backup());
+        Ok(notes)
+    }
+
+    /// Returns a note if the backup's shared directory belongs to another machine's user.
+    fn foreign_backup(&self) -> Option<String> {
+        let backup = self.backup.as_ref()?;
+        let found = backup.metadata().ok()?;
+        let (user, _) = self.service?;
+        (found.uid() != user && found.mode() & 0o022 == 0).then(|| {
+            format!(
+                "The node can't write in {}, which belongs to the user ID {}. Give {USER} the same \
+                 ID on all machines.",
+                backup.display(),
+                found.uid()
+            )
+        })
     }
 
     /// The setgid bit gives the mount's files the application's group.
