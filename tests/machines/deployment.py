@@ -141,7 +141,7 @@ class Deployment:
 
         until("three voters", has_three_voters)
         until("all supervisors", lambda: "stopped" not in self.states("db2").values())
-        print(until("the check", lambda: self.follow(self.machines["db2"], "Checking the result")))
+        until("the check", lambda: self.follow(self.machines["db2"], "Checking the result"))
 
     def lose_all_and_restore(self) -> None:
         until("the backup", lambda: "up to date" in self.machines["db2"].run("sqlrep status"))

@@ -126,7 +126,7 @@ fn the_documented_limits_match_the_code() {
 /// Settings that have their own flag are documented in the generated table instead.
 #[test]
 fn the_documented_cluster_settings_match_the_code() {
-    const DOCUMENTED_ELSEWHERE: [&str; 19] = [
+    const DOCUMENTED_ELSEWHERE: [&str; 20] = [
         "page_bytes",
         "foreign_keys",
         "local_time",
@@ -146,6 +146,7 @@ fn the_documented_cluster_settings_match_the_code() {
         "databases",
         "default_aliases",
         "backup_retention",
+        "services",
     ];
     let mut settings = ClusterSettings::default().describe();
     settings.retain(|name, _| !DOCUMENTED_ELSEWHERE.contains(&name.as_str()));

@@ -20,7 +20,11 @@ pub(super) fn run(arguments: &CompanionArguments) -> Result<(), Box<dyn Error>> 
             let intent = Runtime::of(&service.application).intent();
             Ok(replace_file(&intent, start.as_bytes())?)
         }
-        Step::Run => companion::run(service, layout),
+        Step::Run => {
+            // After an upgrade of sqlrep, this gives the service the new library too.
+            environment::write(&service, &layout)?;
+            companion::run(service, layout)
+        }
         Step::Fence => companion::fence(&service),
     }
 }

@@ -166,15 +166,21 @@ impl Member {
         files::save(&self.database(name), file, false).map_err(io::Error::other)
     }
 
-    /// Returns a node on which one of the `databases` is in use, or may be at any moment.
-    pub(super) fn find_user(&self, databases: &[Option<&str>]) -> Result<Option<String>, String> {
+    /// Returns a node on which one of the `databases` is in use, or may be at any moment. A mount
+    /// that no program uses has up to `idle` connections.
+    pub(super) fn find_user(
+        &self,
+        databases: &[Option<&str>],
+        idle: u64,
+    ) -> Result<Option<String>, String> {
         let all = self.0.json("/v1/mounts").map_err(failed)?;
         activity::warn_about_missing(&all, "the mounts");
         let mut mounts = all["mounts"].as_array().into_iter().flatten();
         let used = mounts.find(|mount| {
             let state = mount["application"]["state"].as_str();
             databases.contains(&mount["database"].as_str())
-                && (mount["connections"] != 0 || state.is_some_and(|it| it != "stopped"))
+                && (mount["connections"].as_u64() > Some(idle)
+                    || state.is_some_and(|it| it != "stopped"))
         });
         Ok(used.map(|mount| text_at(mount, "/node")))
     }

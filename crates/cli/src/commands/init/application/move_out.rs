@@ -29,6 +29,7 @@ struct Mounted<'a> {
     former: &'a FormerFile,
     database: Option<String>,
     marker: PathBuf,
+    is_fuse: bool,
 }
 
 pub(in crate::commands::init) fn run(
@@ -73,6 +74,7 @@ fn remove_plain(
         former,
         database: None,
         marker: former.path.clone(),
+        is_fuse: false,
     }));
     let lines = restore_files(&mounted, &Member::of(directory)?)?;
     if let (Some((owner, mode)), Some(first)) = (plain.directory, plain.files.first()) {
@@ -105,6 +107,7 @@ fn remove_service(
         former,
         database: application.database(&former.path),
         marker: layout.marker(&former.path),
+        is_fuse: application.fuse,
     }));
     let member = Member::of(directory)?;
     let mut lines = restore_files(&mounted, &member)?;
@@ -201,8 +204,10 @@ fn wait_until_unused(mounted: &[Mounted<'_>], member: &Member) -> Result<(), Str
     let databases = Vec::from_iter(mounted.iter().map(|it| it.database.as_deref()));
     let timer = Builder::new_current_thread().enable_time().build();
     let timer = timer.map_err(|error| format!("failed to start a runtime: {error}"))?;
+    // A companion's FUSE daemon outlasts its service, and keeps one connection for `stat`.
+    let idle = u64::from(mounted.iter().any(|it| it.is_fuse));
     let mut waits = 0;
-    while let Some(node) = member.find_user(&databases)? {
+    while let Some(node) = member.find_user(&databases, idle)? {
         if waits == STOP_WAIT.0 {
             return Err(format!(
                 "the application is still running on node {node}, so nothing was changed; stop it \

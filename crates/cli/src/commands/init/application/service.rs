@@ -196,7 +196,9 @@ impl Service {
             };
             applied.notes.extend(files.install(&units.targets()?)?);
             if former.is_none() || machine.records.is_wrapped(&application.service) {
-                applied.notes.extend(related::propose(application, units)?);
+                let failed = |why| Some(format!("Failed to look for the service's timers: {why}"));
+                let proposal = related::propose(application, units).unwrap_or_else(failed);
+                applied.notes.extend(proposal);
             }
         } else {
             applied
