@@ -94,6 +94,18 @@ def check_admin_commands(site: Deployment) -> None:
         expect_failure(site.active(), read, "unable to open")
 
 
+def stop_during_takeover(site: Deployment) -> None:
+    """The successor is stopped at about the time at which its companion starts it."""
+    for step in range(10):
+        active, (successor, third) = site.active(), site.standbys()
+        third.run("systemctl stop ntfy")
+        active.run("systemctl stop ntfy")
+        successor.run(f"sleep {step * 0.03}; systemctl stop ntfy")
+        until("no instance", lambda: "ntfy runs" not in site.machines["db2"].run("sqlrep status"), 20)
+        site.run_everywhere("systemctl start ntfy")
+        until("an instance", lambda: site.active().main_process("ntfy"))
+
+
 def reinstall(site: Deployment, load: Load) -> None:
     active, (standby, _) = site.active(), site.standbys()
     before = active.main_process("ntfy")
@@ -169,6 +181,8 @@ def test(site: Deployment) -> None:
     use_everywhere(site, load)
     print("running admin commands")
     check_admin_commands(site)
+    print("stopping machines during a takeover")
+    stop_during_takeover(site)
     print("reinstalling the packages")
     reinstall(site, load)
     use_everywhere(site, load)

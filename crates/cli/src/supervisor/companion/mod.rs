@@ -12,13 +12,15 @@
 //! | --- | --- |
 //! | `turns` | Takes and gives up turns |
 //! | `intent` | Whether the operator wants the service |
-//! | `units`, `progress` | Starts and stops the units, and judges how they run |
+//! | `units`, `start_order` | Starts and stops the units |
+//! | `progress` | Judges how they run |
 //! | `inspection` | Whether the service could start here |
 //! | `tasks` | The connections of `sqlrep exec` |
 
 mod inspection;
 mod intent;
 mod progress;
+mod start_order;
 mod tasks;
 mod turns;
 mod units;

@@ -5,6 +5,7 @@
 //! are down.
 
 use super::blocking;
+use super::start_order::StartOrder;
 use crate::services::{Installed, Runtime};
 use crate::supervisor::deadline::Deadline;
 use crate::systemd::{Unit, control_units, environment_file};
@@ -31,7 +32,7 @@ async fn control(words: &'static [&str], units: &[String]) -> Result<(), String>
     blocking(move || control_units(words, &units).map(drop)).await
 }
 
-/// Runs a command that fails for a unit which isn't loaded or has no process.
+/// Runs a command that fails for a unit which doesn't exist, isn't loaded or has no process.
 async fn control_if_possible(words: &'static [&str], units: &[String]) {
     if let Err(error) = control(words, units).await {
         tracing::debug!(%error, "systemd had nothing to do");
@@ -71,27 +72,28 @@ impl Units {
         set_file(&self.runtime.generation(), line.as_deref())
     }
 
-    /// Starts the service, and those of its other units that a boot would start. Returns the names.
+    /// Starts the service, and those of its other units that a boot would start. Returns their
+    /// names, starting with the service's own.
     pub(super) async fn start(&self) -> Result<Vec<String>, String> {
-        let others = loop {
-            match Self::show(&self.names[1..]).await {
-                Some(others) => break others,
+        let units = loop {
+            match Self::show(&self.names).await {
+                Some(units) => break units,
                 None => sleep(STOP_INTERVAL).await,
             }
         };
-        let is_enabled = |unit: &Unit| unit.property("UnitFileState").starts_with("enabled");
-        let mut started = vec![self.names[0].clone()];
-        started.extend(others.into_iter().filter(is_enabled).map(|it| it.name));
+        let ours = [self.runtime.companion_unit(), self.runtime.intent_unit()];
+        let StartOrder { foreign, own } = StartOrder::of(&units, &ours);
         set_file(&self.runtime.condition(), Some(""))?;
         // This also forgets the starts that count toward a unit's limit.
         control_if_possible(&["reset-failed"], &self.names).await;
-        // A socket can't start after its service has. An operator's stop job must not be replaced.
-        let mut ordered = started.clone();
-        ordered.sort_by_key(|name| !name.ends_with(".socket"));
-        if let Err(error) = control(&["start", "--no-block", "--job-mode=fail"], &ordered).await {
+        control_if_possible(&["start", "--no-block", "--job-mode=fail"], &foreign).await;
+        let words = &["start", "--no-block", "--job-mode=ignore-requirements"];
+        if let Err(error) = control(words, &own).await {
             // A service that stays down is a failure like any other.
             tracing::warn!(%error, "failed to start the service");
         }
+        let mut started = self.names.clone();
+        started.retain(|name| own.contains(name));
         Ok(started)
     }
 

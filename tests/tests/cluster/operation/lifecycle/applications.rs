@@ -104,7 +104,7 @@ fn a_service_moves_its_files_in_and_out_again() {
     assert_eq!(paths.map(|path| attributes(path)), before);
     assert_eq!([rows(&first), rows(&second)], ["a.db 1 wal", "b.db 1 wal"]);
     let config = fs::read_to_string(machine.path("sqlrep.toml")).unwrap();
-    assert!(!config.contains("mounts/"), "{config}");
+    assert!(!config.contains("services"), "{config}");
     fails(&move_out(&machine), "no application");
 }
 
@@ -152,7 +152,7 @@ fn the_secret_carries_the_service_and_a_joining_machine_keeps_its_file() {
     succeeds(first.init(&flags));
     first.start(&[]);
     let secret = first.path("cluster-secret");
-    assert!(fs::read_to_string(&secret).unwrap().starts_with("sqlrep2-"));
+    assert!(fs::read_to_string(&secret).unwrap().starts_with("sqlrep3-"));
 
     let mut second = Machine::new();
     let join = ["--join", &first.node.raft, "--secret", &secret];
@@ -161,7 +161,7 @@ fn the_secret_carries_the_service_and_a_joining_machine_keeps_its_file() {
     fails(&second.init(&join), "Move the file away");
     assert_eq!(rows(&path), "a.db wal");
     fs::remove_file(&path).unwrap();
-    let other = [&join[..], &["--service=notes", "--mount", &path]].concat();
+    let other = [&join[..], &["--service=notes", "--singleton"]].concat();
     fails(&second.init(&other), "in another way");
     let advice = succeeds(second.init(&join));
     assert!(!advice.contains("--singleton"), "{advice}");
@@ -191,7 +191,7 @@ fn the_secret_carries_the_service_and_a_joining_machine_keeps_its_file() {
     let third = Machine::new();
     succeeds(third.init(&[&join[..], &["--no-service"]].concat()));
     let config = fs::read_to_string(third.path("sqlrep.toml")).unwrap();
-    assert!(!config.contains("mount ="), "{config}");
+    assert!(!config.contains("services"), "{config}");
     fs::remove_file(&path).unwrap();
     succeeds(third.init(&["--secret", &secret]));
     assert!(Path::new(&path).is_symlink());
@@ -228,11 +228,6 @@ fn a_service_is_added_to_a_running_cluster_unless_that_has_data() {
     let dir = machine.path("");
     let add = ["init", "--dir", &dir, "--service=notes"];
     let add = [&add[..], &["--mount", &first, "--mount", &second]].concat();
-    let config = fs::read_to_string(machine.path("sqlrep.toml")).unwrap();
-    let with_other = format!("{config}mount-read-only = '/other'");
-    fs::write(machine.path("sqlrep.toml"), with_other).unwrap();
-    fails(&machine.run(&add), "already has a mount");
-    fs::write(machine.path("sqlrep.toml"), config).unwrap();
     machine.sql("CREATE TABLE other (x)");
     fails(&machine.run(&add), "already has data");
     machine.sql("DROP TABLE other");
@@ -250,9 +245,96 @@ fn a_service_is_added_to_a_running_cluster_unless_that_has_data() {
     let port = ["--singleton=true", "--port=8000"];
     succeeds(machine.run(&[&add[..], &port].concat()));
     assert!(succeeds(machine.run(&add)).contains("--forward=4080:8000"));
-    fails(&machine.run(&add[..6]), "move-out first");
     succeeds(move_out(&machine));
     assert_eq!(rows(&second), "b.db 1 wal");
+}
+
+#[test]
+fn services_and_mounts_are_added_later_and_reach_a_machine_with_an_old_secret() {
+    let mut first = Machine::new();
+    let [notes, wiki, users] = ["a.db", "b.db", "c.db"].map(|name| create(&first, name));
+    succeeds(first.init(&["--service=notes", "--port=8000", "--mount", &notes]));
+    let old_secret = first.path("old-secret");
+    fs::copy(first.path("cluster-secret"), &old_secret).unwrap();
+    first.start(&[]);
+    let dir = first.path("");
+    let add = ["init", "--dir", &dir, "--service=wiki", "--mount"];
+    succeeds(first.run(&[&add[..], &[&wiki, "--port=8001"]].concat()));
+    let advice = succeeds(first.run(&[&add[..], &[&users]].concat()));
+    assert!(advice.contains("--forward=4081:8001"), "{advice}");
+    let query = ["shell", "--database=wiki:c.db", "-c", "SELECT x FROM t"];
+    assert!(succeeds(first.run(&query)).contains("c.db"));
+    first.node.kill();
+    first.start(&[]);
+    assert_eq!(mounts(&first)[2]["application"]["name"], "wiki");
+
+    fails(&move_out(&first), "notes, wiki");
+    succeeds(first.run(&["init", "move-out", "--dir", &dir, "--service=notes"]));
+    assert_eq!(rows(&notes), "a.db wal");
+    assert!(Path::new(&wiki).is_symlink());
+
+    // The machines take turns with the paths.
+    for link in [&wiki, &users] {
+        fs::remove_file(link).unwrap();
+    }
+    let second = Machine::new();
+    let advice = succeeds(second.init(&["--join", &first.node.raft, "--secret", &old_secret]));
+    assert!(advice.contains(&format!("{wiki}:{users}")), "{advice}");
+    assert!(!advice.contains("notes"), "{advice}");
+}
+
+#[test]
+fn a_service_is_rewound_and_restored_with_all_its_databases() {
+    let mut machine = Machine::new();
+    let [notes, wiki, users] = ["a.db", "b.db", "c.db"].map(|name| create(&machine, name));
+    let (dir, backup) = (machine.path(""), machine.path("backup"));
+    succeeds(machine.init(&["--backup", &backup, "--service=notes", "--mount", &notes]));
+    let add = ["--service=wiki", "--mount", &wiki, "--mount", &users];
+    succeeds(machine.run(&[&["init", "--dir", &dir], &add[..]].concat()));
+    machine.start(&[]);
+    let restored = machine.path("restored");
+    let restore = [
+        "restore",
+        "--dir",
+        &dir,
+        "--service=wiki",
+        "--force",
+        "-o",
+        &restored,
+    ];
+    until("the backup has both files", || {
+        let has_rows = |name| open(&format!("{restored}/{name}")).execute_batch("SELECT x FROM t");
+        let is_restored = machine.run(&restore).code == Some(0);
+        (is_restored && has_rows("b.db").is_ok() && has_rows("c.db").is_ok()).then_some(())
+    });
+
+    let moment = jiff::Timestamp::now().to_string();
+    let databases = ["default", "wiki:b.db", "wiki:c.db"];
+    let sql = |name, sql| succeeds(machine.run(&["shell", "--database", name, "-c", sql]));
+    for name in databases {
+        sql(name, "INSERT INTO t VALUES ('later')");
+    }
+    let rewind = |name| machine.run(&["rewind", "--service", name, "--to", &moment, "--yes"]);
+    fails(&rewind("typo"), "no node has a service typo");
+    succeeds(rewind("wiki"));
+    let has_later = databases.map(|name| sql(name, "SELECT x FROM t").contains("later"));
+    assert_eq!(has_later, [true, false, false]);
+}
+
+#[test]
+fn a_database_that_is_written_elsewhere_is_reported_although_it_is_closed_at_once() {
+    let mut machine = Machine::new();
+    let path = create(&machine, "a.db");
+    let advice = succeeds(machine.init(&["--service=notes", "--mount", &path]));
+    machine.start(&[]);
+    fs::create_dir(machine.path("elsewhere")).unwrap();
+    let other = machine.path("elsewhere/users.db");
+    let program = format!(
+        "import sqlite3, time; db = sqlite3.connect('{other}'); \
+         db.executescript('CREATE TABLE t (x)'); db.close(); time.sleep(600)"
+    );
+    let _running = Process::spawn(&mut application(&advice, &program)).unwrap();
+    machine.wait_for_status("elsewhere/users.db");
 }
 
 #[test]
