@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import converted
+import dynamic
 import everywhere
 import ntfy
 import packaged
@@ -21,7 +22,7 @@ from deployment import GUIDE, Deployment
 from load import Load
 from machine import create_base, create_network
 
-CASES = ["django", "pocketbase", "packages", "conversion"]
+CASES = ["django", "pocketbase", "packages", "dynamic", "conversion"]
 GUIDE_WORDS_MAX = 900
 
 
@@ -72,6 +73,9 @@ def main() -> None:
             run_case(create(singleton.FLAGS, pocketbase), singleton.test)
         if "packages" in options.cases:
             run_case(create(ntfy.FLAGS, packaged.install), packaged.test)
+        if "dynamic" in options.cases:
+            for flags in [dynamic.FLAGS, f"{dynamic.FLAGS} --fuse"]:
+                run_case(create(flags, dynamic.install), dynamic.test)
         if "conversion" in options.cases:
             convert = partial(converted.test, options.released)
             site = create(f"{ntfy.FLAGS} --mount {ntfy.ACCOUNTS}", ntfy.install)

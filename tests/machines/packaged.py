@@ -102,8 +102,8 @@ def stop_during_takeover(site: Deployment) -> None:
         active.run("systemctl stop ntfy")
         successor.run(f"sleep {step * 0.03}; systemctl stop ntfy")
         until("no instance", lambda: "ntfy runs" not in site.machines["db2"].run("sqlrep status"), 20)
+        active.run("systemctl start ntfy; systemctl is-active ntfy")
         site.run_everywhere("systemctl start ntfy")
-        until("an instance", lambda: site.active().main_process("ntfy"))
 
 
 def reinstall(site: Deployment, load: Load) -> None:

@@ -82,7 +82,10 @@ fn check(client: &Client) -> Result<(), String> {
     let items = |key: &str| all[key].as_array().into_iter().flatten();
     let name = |item, what: &str| format!("node {}: {what}", text_at(item, "/node"));
     let problems = items("problems").map(|it| name(it, &text_at(it, "/kind")));
-    let found = Vec::from_iter(problems.chain(items("missing").map(|it| name(it, "no response"))));
+    let mut found = Vec::from_iter(problems);
+    // Several services can have the same kind of problem.
+    found.dedup();
+    found.extend(items("missing").map(|it| name(it, "no response")));
     match found.is_empty() {
         true => Ok(()),
         false => Err(format!("the check failed; {}", found.join(", "))),

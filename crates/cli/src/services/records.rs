@@ -41,6 +41,7 @@ pub(crate) struct PlainMount {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FormerFile {
     pub(crate) path: PathBuf,
+    /// Without one, root gives the file to the owner of its directory.
     pub(crate) owner: Option<Owner>,
     #[serde(flatten)]
     pub(crate) attributes: Attributes,

@@ -118,6 +118,10 @@ impl Unit {
         self.name.ends_with(".socket")
     }
 
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.property("UnitFileState").starts_with("enabled")
+    }
+
     pub(crate) fn is_active(&self) -> bool {
         // From version 257 on, a service is "refreshing" while it gets a further mount.
         ["active", "reloading", "refreshing"].contains(&self.property("ActiveState"))

@@ -223,7 +223,8 @@ impl MountFiles {
     }
 
     pub(super) fn grant_access(&self, path: &Path) -> io::Result<()> {
-        if self.permissions & 0o070 != 0 {
+        // If everyone has access, the group is irrelevant, and the node needn't belong to it.
+        if self.permissions & 0o070 != 0 && self.permissions & 0o007 == 0 {
             let group = fs::metadata(&self.directory)?.gid();
             chown(path, None, Some(group)).map_err(|error| {
                 let what = format!("failed to give the files the directory's group {group}");

@@ -23,8 +23,8 @@ pub struct Mount {
     /// When a transaction that starts with a plain BEGIN acquires the writer. Default: at its first
     /// write.
     pub begin: BeginMode,
-    /// The permission bits of the mount's files. If they grant access to the group, the files get
-    /// the group of their directory. Default: `0o600`.
+    /// The permission bits of the mount's files. If they grant access to the group but not to
+    /// others, the files get the group of their directory. Default: `0o600`.
     pub permissions: u32,
     /// Maximum time for which one transaction may hold the cluster's writer. Default: 30 s.
     pub writer_timeout: Duration,

@@ -136,7 +136,7 @@ impl MountRecord {
         let troubles = troubles.unwrap_or_default();
         let outdated = (cluster_revision > self.revision).then(|| {
             "has a newer set-up in the cluster than on this machine; stop it here, run sqlrep \
-             init, and start it again"
+             init, and follow its advice"
                 .to_owned()
         });
         let failure = troubles.failure.or_else(|| state.starts.describe_loop());

@@ -13,6 +13,8 @@ mod installed;
 mod steps;
 #[cfg(target_os = "linux")]
 mod task;
+#[cfg(target_os = "linux")]
+mod turn;
 
 pub(crate) use arguments::{CompanionArguments, ExecArguments};
 

@@ -1,13 +1,14 @@
 //! `sqlrep companion`, which is every command of sqlrep's own units for a service.
 
 use super::arguments::{CompanionArguments, Step};
-use super::{environment, installed};
+use super::{environment, installed, turn};
 use crate::commands::library::replace_file;
 use crate::output::logging::{self, LEVEL_QUIET, LogFormat};
 use crate::services::Runtime;
 use crate::supervisor::companion;
 use sqlrep_env::Env;
 use std::error::Error;
+use tokio::runtime::Builder;
 
 pub(super) fn run(arguments: &CompanionArguments) -> Result<(), Box<dyn Error>> {
     let level = std::env::var("SQLREP_LOG_LEVEL");
@@ -17,8 +18,13 @@ pub(super) fn run(arguments: &CompanionArguments) -> Result<(), Box<dyn Error>> 
         Step::Want => {
             environment::write(&service, &layout)?;
             let start = Env::real().entropy.next().to_string();
-            let intent = Runtime::of(&service.application).intent();
-            Ok(replace_file(&intent, start.as_bytes())?)
+            let names = Runtime::of(&service.application);
+            replace_file(&names.intent(), start.as_bytes())?;
+            let runtime = Builder::new_current_thread().enable_all().build()?;
+            if let Err(why) = runtime.block_on(turn::wait_for_condition(&names)) {
+                tracing::debug!(why, "the service doesn't start here yet");
+            }
+            Ok(())
         }
         Step::Run => {
             // After an upgrade of sqlrep, this gives the service the new library too.

@@ -4,24 +4,17 @@
 //! often writes elsewhere. The companion keeps this machine's turn for as long as the task runs.
 
 use super::arguments::ExecArguments;
-use super::{environment, installed};
+use super::{environment, installed, turn};
 use crate::output::waiting;
 use crate::services::{Application, Runtime, look_up, suitability};
-use crate::supervisor::companion::ADMITTED;
 use crate::supervisor::stop_requested;
 use crate::systemd::{self, Unit};
 use std::error::Error;
 use std::path::Path;
-use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::io::{AsyncReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::runtime::Builder;
-use tokio::time::{Instant, sleep};
-
-/// Time for which a task waits for a companion, which listens once the cluster has a leader.
-const CONNECT_MAX: Duration = Duration::from_secs(30);
-const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The properties that describe the service's own user. systemd would give the directories to any
 /// other.
@@ -52,7 +45,7 @@ pub(super) fn run(arguments: &ExecArguments) -> Result<i32, Box<dyn Error>> {
     environment::write(&service, &layout)?;
     systemd::control(&["start", &names.companion_unit()])?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let admit = || runtime.block_on(wait_for_turn(&names));
+    let admit = || runtime.block_on(turn::wait(&names));
     let turn = waiting::show("waiting for the databases", admit)?;
 
     let name = format!("sqlrep-task-{}.service", std::process::id());
@@ -66,30 +59,6 @@ pub(super) fn run(arguments: &ExecArguments) -> Result<i32, Box<dyn Error>> {
     runtime.block_on(supervise(command, &name, turn))
 }
 
-async fn wait_for_turn(names: &Runtime) -> Result<BufReader<UnixStream>, String> {
-    let log = format!("see journalctl -u {}", names.companion_unit());
-    let began = Instant::now();
-    let mut stream = loop {
-        match UnixStream::connect(names.socket()).await {
-            Ok(stream) => break BufReader::new(stream),
-            Err(_) if began.elapsed() < CONNECT_MAX => sleep(CONNECT_PAUSE).await,
-            Err(_) => {
-                return Err(format!(
-                    "the service's databases aren't available; check sqlrep status, and {log}"
-                ));
-            }
-        }
-    };
-    let mut line = String::new();
-    let read = stream.read_line(&mut line).await;
-    read.map_err(|error| format!("failed to reach the companion: {error}; {log}"))?;
-    match line.trim_end() {
-        ADMITTED => Ok(stream),
-        "" => Err(format!("the companion has stopped; {log}")),
-        why => Err(why.to_owned()),
-    }
-}
-
 /// Returns the flags of `systemd-run` that copy the service's properties.
 fn flags(application: &Application, unit: &Unit, user: Option<&str>) -> Vec<String> {
     let copy = |key: &str| {
@@ -101,7 +70,14 @@ fn flags(application: &Application, unit: &Unit, user: Option<&str>) -> Vec<Stri
         Some(user) if user != unit.user() => properties.push(format!("User={user}")),
         _ => {
             properties.extend(OF_USER.into_iter().filter_map(copy));
-            properties.extend(copy("DynamicUser"));
+            if unit.is_on("DynamicUser") {
+                // That always makes the other directories read-only.
+                properties.extend(
+                    ["DynamicUser", "ReadWritePaths"]
+                        .into_iter()
+                        .filter_map(copy),
+                );
+            }
         }
     }
     properties.push(match unit.property("WorkingDirectory") {

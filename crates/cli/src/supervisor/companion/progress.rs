@@ -72,10 +72,7 @@ fn time_of(timestamp: u64, now: Instant) -> Instant {
 
 fn describe(unit: &Unit, event: &str) -> String {
     let name = &unit.name;
-    format!(
-        "fails on this machine: {name} {event}; see journalctl -u {name}, and restart the service \
-         here once that is corrected"
-    )
+    format!("fails on this machine: {name} {event}; see journalctl -u {name}")
 }
 
 impl Progress {
@@ -120,7 +117,11 @@ impl Progress {
             return Verdict::Looping(describe(own, "keeps crashing"));
         }
         if !own.is_active() && now - self.lasted >= START_MAX {
-            return Verdict::Ailing(describe(own, "doesn't finish starting"));
+            let event = format!(
+                "isn't active, but in the state {}",
+                own.property("SubState")
+            );
+            return Verdict::Ailing(describe(own, &event));
         }
         let mut others = units.iter().zip(looping).skip(1);
         match others.find(|(unit, loops)| *loops || unit.property("ActiveState") == "failed") {

@@ -20,9 +20,8 @@ pub(super) struct StartOrder {
 impl StartOrder {
     /// The first of the `units` is the service's own. `except` has sqlrep's units.
     pub(super) fn of(units: &[Unit], except: &[String]) -> Self {
-        let is_enabled = |unit: &&Unit| unit.property("UnitFileState").starts_with("enabled");
         let mut pending = vec![&units[0]];
-        pending.extend(units[1..].iter().filter(is_enabled));
+        pending.extend(units[1..].iter().filter(|unit| unit.is_enabled()));
         let mut chosen = Vec::<&Unit>::new();
         let mut foreign = BTreeSet::new();
         while let Some(unit) = pending.pop() {

@@ -200,7 +200,9 @@ impl<'a> Turns<'a> {
         if let Some(failure) = &failure {
             self.say(failure);
             self.has_failed.set(true);
-            self.reporter.set_failure(Some(failure.clone()));
+            let remedy = "and restart the service here once that is corrected";
+            self.reporter
+                .set_failure(Some(format!("{failure}, {remedy}")));
         }
         // An operator's start can follow a stop at once, and have passed the condition already.
         self.units.forbid_starts();
@@ -246,7 +248,8 @@ impl<'a> Turns<'a> {
                     self.reporter.set_failure(Some(why));
                 }
                 Verdict::Lasting => self.clear_failure(),
-                Verdict::Starting => {}
+                Verdict::Starting if self.has_failed.get() => {}
+                Verdict::Starting => self.reporter.set_failure(None),
             }
         }
     }

@@ -25,6 +25,8 @@ pub(super) struct Units {
     runtime: Runtime,
     /// The service's own unit is the first.
     names: Vec<String>,
+    /// The timers and path units. They need no stop, because their services have the condition.
+    triggers: Vec<String>,
 }
 
 async fn control(words: &'static [&str], units: &[String]) -> Result<(), String> {
@@ -50,7 +52,10 @@ fn set_file(path: &Path, text: Option<&str>) -> Result<(), String> {
 
 impl Units {
     pub(super) fn of(service: &Installed) -> Self {
+        let mut triggers = service.application.units.clone();
+        triggers.retain(|name| !service.units.contains(name));
         Self {
+            triggers,
             runtime: Runtime::of(&service.application),
             names: service.units.clone(),
         }
@@ -75,14 +80,16 @@ impl Units {
     /// Starts the service, and those of its other units that a boot would start. Returns their
     /// names, starting with the service's own.
     pub(super) async fn start(&self) -> Result<Vec<String>, String> {
-        let units = loop {
-            match Self::show(&self.names).await {
+        let mut units = loop {
+            match Self::show(&[&self.names[..], &self.triggers].concat()).await {
                 Some(units) => break units,
                 None => sleep(STOP_INTERVAL).await,
             }
         };
         let ours = [self.runtime.companion_unit(), self.runtime.intent_unit()];
-        let StartOrder { foreign, own } = StartOrder::of(&units, &ours);
+        let triggers = units.split_off(self.names.len()).into_iter();
+        let StartOrder { mut foreign, own } = StartOrder::of(&units, &ours);
+        foreign.extend(triggers.filter(Unit::is_enabled).map(|it| it.name));
         set_file(&self.runtime.condition(), Some(""))?;
         // This also forgets the starts that count toward a unit's limit.
         control_if_possible(&["reset-failed"], &self.names).await;

@@ -9,6 +9,7 @@ use crate::output::terminal;
 use crate::services::Catalog;
 use serde_json::json;
 use sqlrep_node::SERVICES;
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::io;
 use std::path::Path;
 
@@ -163,7 +164,9 @@ impl Member {
     }
 
     pub(super) fn export(&self, name: Option<&str>, file: &Path) -> io::Result<()> {
-        files::save(&self.database(name), file, false).map_err(io::Error::other)
+        // Without a name, the download would mention the other databases.
+        let name = name.unwrap_or(DEFAULT_DATABASE);
+        files::save(&self.database(Some(name)), file, false).map_err(io::Error::other)
     }
 
     /// Returns a node on which one of the `databases` is in use, or may be at any moment. A mount

@@ -17,6 +17,7 @@ use sqlrep_user_file::UserFile;
 use sqlrep_user_file::paths::{remove_if_exists, sync_parent, with_suffix};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::runtime::Builder;
@@ -237,7 +238,10 @@ fn replace(file: &Mounted<'_>, write: impl FnOnce(&Path) -> io::Result<()>) -> R
                 .map_err(io::Error::other)?;
         }
         let written = File::open(&draft)?;
-        set_access(&written, *owner, attributes.mode)?;
+        let directory = path.with_file_name("").metadata()?;
+        let is_root = rustix::process::geteuid().is_root();
+        let owner = owner.or(is_root.then(|| (directory.uid(), directory.gid())));
+        set_access(&written, owner, attributes.mode)?;
         written.sync_all()?;
         fs::rename(&draft, path)?;
         sync_parent(path)

@@ -1,7 +1,7 @@
 //! Proposes the timers and further services that may use a service's databases.
 
 use super::units::Units;
-use crate::services::Application;
+use crate::services::{Application, Records, suitability};
 use crate::systemd::{self, Unit, output_of};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -49,13 +49,20 @@ fn candidates(units: &Units, user: &str) -> Result<BTreeSet<String>, String> {
         }
     }
     found.retain(|name| !own.contains(name));
-    Ok(found)
+    let shown = Unit::show_all(&Vec::from_iter(found))?.into_iter();
+    let usable = shown.filter(|unit| suitability::absence(unit).is_none());
+    Ok(usable.map(|unit| unit.name).collect())
 }
 
 /// Returns a note with the command that adds the candidates, if there are any.
-pub(super) fn propose(application: &Application, units: &Units) -> Result<Option<String>, String> {
+pub(super) fn propose(
+    application: &Application,
+    units: &Units,
+    records: &Records,
+) -> Result<Option<String>, String> {
     let user = application.user.as_deref().unwrap_or(units.own().user());
-    let candidates = candidates(units, user)?;
+    let mut candidates = candidates(units, user)?;
+    candidates.retain(|name| !records.all().any(|other| other.units.contains(name)));
     if candidates.is_empty() {
         return Ok(None);
     }

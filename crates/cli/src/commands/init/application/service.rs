@@ -118,7 +118,7 @@ impl Service {
 
         let mut obstacles = units.obstacles(application, &self.layout, is_wrapped);
         obstacles.extend(access::obstacles(application, &self.account, units));
-        obstacles.extend(undeclared::obstacles(application, &units.0));
+        obstacles.extend(undeclared::obstacles(application, &self.account, &units.0));
         for other in records.all() {
             let shared = other.units.iter().find(|unit| names.contains(unit));
             let other = &other.application.service;
@@ -197,7 +197,8 @@ impl Service {
             applied.notes.extend(files.install(&units.targets()?)?);
             if former.is_none() || machine.records.is_wrapped(&application.service) {
                 let failed = |why| Some(format!("Failed to look for the service's timers: {why}"));
-                let proposal = related::propose(application, units).unwrap_or_else(failed);
+                let proposal =
+                    related::propose(application, units, &machine.records).unwrap_or_else(failed);
                 applied.notes.extend(proposal);
             }
         } else {
@@ -264,7 +265,11 @@ impl Service {
         }
         Ok(FormerFile {
             path: path.clone(),
-            owner: found.as_ref().map(|it| it.owner).or(user),
+            owner: match self.account {
+                // A dynamic user's ID can change.
+                Account::Group(_) => None,
+                _ => found.as_ref().map(|it| it.owner).or(user),
+            },
             attributes,
         })
     }

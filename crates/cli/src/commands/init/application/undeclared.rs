@@ -1,9 +1,11 @@
 //! Finds the databases of a service that are neither mounted nor declared local.
 
-use crate::services::{Application, suitability};
+use crate::services::{Account, Application, suitability};
 use crate::systemd::Unit;
 use sqlrep_user_file::unreplicated::{LOCAL_LIST, Search};
 use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of entries that the search of one directory looks at.
@@ -43,7 +45,11 @@ pub(super) fn check_not_mistyped(
 }
 
 /// Returns an obstacle for each such database in the directories of the units and of the mounts.
-pub(super) fn obstacles(application: &Application, units: &[Unit]) -> Vec<String> {
+pub(super) fn obstacles(
+    application: &Application,
+    account: &Account,
+    units: &[Unit],
+) -> Vec<String> {
     let mut directories = suitability::own_directories(application, units);
     let parents = application.files.iter().filter_map(|it| it.parent());
     directories.extend(parents.filter(|it| it.is_dir()).map(PathBuf::from));
@@ -55,10 +61,15 @@ pub(super) fn obstacles(application: &Application, units: &[Unit]) -> Vec<String
             Err(why) => obstacles.push(why),
         }
     }
+    // Services can share a directory, and a file that this one can't write is another's.
+    if let Some((user, _)) = account.owner().filter(|(user, _)| *user != 0) {
+        let is_foreign = |file: fs::Metadata| file.uid() != user && file.mode() & 0o022 == 0;
+        found.retain(|file| !file.metadata().is_ok_and(is_foreign));
+    }
     obstacles.extend(found.iter().take(NAMED_MAX).map(|file| {
         format!(
             "{0} wouldn't be replicated; add --service {1} --mount {0}, or list its name in {2} if \
-             it is to stay local",
+             it is to stay local, or until you have set up another service that it belongs to",
             file.display(),
             application.service,
             file.with_file_name(LOCAL_LIST).display()

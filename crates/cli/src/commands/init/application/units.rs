@@ -29,6 +29,7 @@ impl Units {
                     pending.extend(unit.words("Triggers"));
                 } else if !units.iter().any(|it| it.name == unit.name) {
                     pending.extend(suitability::sockets(&unit));
+                    pending.extend(socket_with_name_of(&unit).map_err(|why| vec![why])?);
                     units.push(unit);
                 }
             }
@@ -82,6 +83,15 @@ impl Units {
         }
         obstacles
     }
+}
+
+/// systemd lists only the sockets that it has loaded, which a stopped and disabled one isn't.
+fn socket_with_name_of(unit: &Unit) -> Result<Option<String>, String> {
+    let Some(stem) = unit.name.strip_suffix(".service") else {
+        return Ok(None);
+    };
+    let socket = Unit::show(&format!("{stem}.socket"))?;
+    Ok((socket.property("Triggers") == unit.name).then_some(socket.name))
 }
 
 fn check_program(application: &Application, unit: &Unit, program: &Path) -> Result<(), String> {
