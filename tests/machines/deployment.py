@@ -159,8 +159,7 @@ class Deployment:
     def print_logs(self) -> None:
         for name, machine in self.machines.items():
             if machine.first_process:
-                units = f"-u sqlrep -u {self.service} -u 'sqlrep-*'"
-                print(f"--- {name}", machine.run(f"journalctl --no-pager -n 60 {units}"), sep="\n")
+                print(f"--- {name}", machine.run("journalctl --no-pager -n 80"), sep="\n")
 
     def destroy(self) -> None:
         while self.machines:

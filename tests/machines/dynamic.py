@@ -56,14 +56,17 @@ def test(site: Deployment) -> None:
     for machine in [db2, db3]:
         machine.run("systemctl enable notes.socket tick.timer")
     site.begin(db1)
-    db1.run("systemctl stop notes; systemctl enable notes.socket; systemctl start notes")
+    db1.run("systemctl enable notes.socket; systemctl stop notes")
+    until("the stop", lambda: "notes runs" not in db1.run("sqlrep status"))
+    db1.run("systemctl start notes.socket notes")
     site.join(db2, db3)
     load.add(*ADDRESSES)
     site.wait_until_healthy()
 
     print("handing over")
-    site.active().run("systemctl stop notes.socket notes")
+    db1.run("systemctl stop notes.socket notes")
     load.add(*ADDRESSES)
+    until("the stop", lambda: site.states("db2")["db1"] != "running")
     successor = site.active()
     until("the timer", lambda: f"tick-{successor.name}" in load.read(ADDRESSES[0]))
     insert = f"""sqlite3 -cmd ".timeout 5000" {DATABASE} "INSERT INTO note VALUES ('task')" """

@@ -1,6 +1,6 @@
 //! Mounts for a daemon whose sandbox forbids that, as systemd's `NoNewPrivileges=yes` does.
 //!
-//! Only the units that release 0.1.7 wrote use a helper, until `sqlrep init` converts their machine.
+//! Only the units that release 0.1.7 wrote use a helper, until `sqlrep init` converts them.
 //! The service manager starts a helper outside the sandbox for each connection to a socket. It has
 //! the daemon's user, and leaves the privileged work and its checks to `fusermount3`. The mount
 //! propagates into the sandbox, which therefore stays as it is.

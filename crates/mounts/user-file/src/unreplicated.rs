@@ -139,7 +139,7 @@ fn is_declared_local(path: &Path) -> bool {
 
 /// Returns whether the regular file at `path`, which has this size, is a database of a program.
 fn is_ordinary(path: &Path, bytes: u64, counts_exports: bool) -> io::Result<bool> {
-    if bytes == 0 || bytes % PAGE_BYTES_MIN != 0 || Marker::guard_path(path).exists() {
+    if bytes == 0 || !bytes.is_multiple_of(PAGE_BYTES_MIN) || Marker::guard_path(path).exists() {
         return Ok(false);
     }
     Ok(match open_for_reading(path) {

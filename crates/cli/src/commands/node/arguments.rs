@@ -138,8 +138,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MOUNT_COMMITS", value_name = "HOW", help_heading = MOUNTS)]
     pub(crate) mount_commits: Option<Commits>,
 
-    /// Name of the application that uses these mounts. The node reports a problem unless it runs
-    /// under a supervisor on this machine, and opens them. Default: none
+    /// Report a problem unless this application uses the mounts under a supervisor. Default: none
     #[arg(long, env = "SQLREP_MOUNT_APPLICATION", value_name = "NAME", help_heading = MOUNTS)]
     pub(crate) mount_application: Option<String>,
 
@@ -147,9 +146,8 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_SERVICES", value_name = "FILE", help_heading = MOUNTS)]
     pub(crate) services: Option<PathBuf>,
 
-    /// Permissions of a mount's files: 0660 gives the group of their directory access to the
-    /// database, and 0666 everyone who can enter that directory. Default: 0600; only the node's
-    /// user
+    /// Permissions of a mount's files: 0660 gives access to the group of their directory, and 0666
+    /// to everyone who can enter that directory. Default: 0600; only the node's user
     #[arg(long, env = "SQLREP_MOUNT_MODE", value_name = "MODE", help_heading = MOUNTS)]
     pub(crate) mount_mode: Option<FileMode>,
 

@@ -4,7 +4,7 @@
 //! keeps the service from running, because it would write to a local file. Any other obstacle is
 //! reported, and the service may still try: the same change has often reached all machines.
 
-use super::blocking;
+use super::blocking::blocking;
 use crate::services::{Account, DROP_IN, Installed, Layout, suitability};
 use crate::supervisor::Reporter;
 use crate::systemd::Unit;

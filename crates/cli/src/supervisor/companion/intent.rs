@@ -1,10 +1,10 @@
 //! Finds out whether the operator wants the service to run.
 //!
-//! A standby's service is inactive either way, so a small unit with `PartOf=` follows its starts and
-//! stops. That unit's file is cheap to watch, but is also missing during every restart of the
+//! A standby's service is inactive either way, so a small unit with `PartOf=` follows its starts
+//! and stops. That unit's file is cheap to watch, but is also missing during every restart of the
 //! service, including an automatic one. Only systemd can tell a restart from a stop.
 
-use super::blocking;
+use super::blocking::blocking;
 use crate::services::Runtime;
 use crate::systemd::Unit;
 use std::cell::{Cell, RefCell};

@@ -17,6 +17,7 @@
 //! | `inspection` | Whether the service could start here |
 //! | `tasks` | The connections of `sqlrep exec` |
 
+mod blocking;
 mod inspection;
 mod intent;
 mod progress;
@@ -33,6 +34,7 @@ use super::{Lease, Processes, Reporter, stop_requested};
 use crate::flags::singleton::Forward;
 use crate::services::{Account, Installed, Layout, Runtime, suitability};
 use crate::systemd::Unit;
+use blocking::blocking;
 use inspection::Inspection;
 use sqlrep_env::Env;
 use sqlrep_fuse::{Mount, MountOptions};
@@ -55,12 +57,6 @@ const WATCHDOG_INTERVAL: Duration = Duration::from_millis(500);
 const FENCE_GRACE: Duration = Duration::from_secs(1);
 
 type Outcome = Result<(), Box<dyn Error>>;
-
-/// Runs `work` on another thread.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|failure| std::panic::resume_unwind(failure.into_panic()))
-}
 
 /// Runs until a signal arrives, or until the databases can no longer be served.
 pub(crate) fn run(service: Installed, layout: Layout) -> Outcome {

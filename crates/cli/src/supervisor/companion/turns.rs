@@ -207,10 +207,10 @@ impl<'a> Turns<'a> {
         // An operator's start can follow a stop at once, and have passed the condition already.
         self.units.forbid_starts();
         self.intent.refresh().await;
-        if failure.is_none() && self.wants_service() {
+        let is_wanted = || failure.is_none() && self.wants_service();
+        if !self.units.stop_unless(is_wanted).await {
             return Ok(());
         }
-        self.units.stop().await;
         // The last automatic restart isn't the operator's.
         self.intent.refresh().await;
         self.note_stop();

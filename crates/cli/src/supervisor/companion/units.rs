@@ -4,7 +4,7 @@
 //! conditions at an automatic restart. The end of a turn therefore queues stop jobs until all units
 //! are down.
 
-use super::blocking;
+use super::blocking::blocking;
 use super::start_order::StartOrder;
 use crate::services::{Installed, Runtime};
 use crate::supervisor::deadline::Deadline;
@@ -140,10 +140,19 @@ impl Units {
 
     /// Stops the units in their own time.
     pub(super) async fn stop(&self) {
+        self.stop_unless(|| false).await;
+    }
+
+    /// Like [`stop`](Self::stop), but returns `false` as soon as the service `is_wanted` again.
+    pub(super) async fn stop_unless(&self, is_wanted: impl Fn() -> bool) -> bool {
         self.forbid_starts();
-        while !self.request_stop().await {
+        while !is_wanted() {
+            if self.request_stop().await {
+                return true;
+            }
             sleep(STOP_INTERVAL).await;
         }
+        false
     }
 
     /// Stops the units, and kills all that is left of them at `kill_at`.

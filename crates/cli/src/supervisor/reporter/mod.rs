@@ -65,6 +65,7 @@ struct Reports {
     port: PortCheck,
     /// Since when the lease's view has had an obstacle.
     blocked_since: Option<Instant>,
+    was_running: bool,
 }
 
 impl Reporter {
@@ -85,6 +86,7 @@ impl Reporter {
             strays: Strays::new(pairs, processes),
             port: PortCheck::default(),
             blocked_since: None,
+            was_running: false,
         };
         let known = Arc::new(Lock::new(Known::default()));
         let (wake, woken) = sync_channel(1);
@@ -144,7 +146,9 @@ impl Reporter {
 
 impl Reports {
     fn send(&mut self, known: &Known) {
-        if !known.is_silent {
+        // The node would show the program as running until the last report expires.
+        let was_running = std::mem::replace(&mut self.was_running, known.started.is_some());
+        if !known.is_silent || was_running {
             for mount in &mut self.mounts {
                 log_failure(mount.report(known.started));
             }

@@ -6,11 +6,12 @@
 //! deleted or declared local.
 
 use super::processes::Processes;
+use sqlrep_env::Env;
 use sqlrep_user_file::paths::with_suffix;
 use sqlrep_user_file::unreplicated::{LOCAL_LIST, is_near, is_undeclared};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Maximum numbers of files that are remembered, and that a problem names.
 const FOUND_MAX: usize = 1000;
@@ -33,7 +34,7 @@ impl Strays {
         Self {
             mounts: pairs.iter().map(|[_, path]| path.clone()).collect(),
             processes,
-            began: SystemTime::now(),
+            began: UNIX_EPOCH + Duration::from_millis(Env::real().clock.wall().0),
             candidates: BTreeSet::new(),
             found: BTreeSet::new(),
             problem: None,

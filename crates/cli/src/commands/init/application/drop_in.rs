@@ -11,7 +11,7 @@ use std::path::Path;
 
 const HEADING: &str = "# Written by `sqlrep init`, and removed by `sqlrep init move-out`.";
 
-/// With the second that its fence allows, this is below the 8.5 s in which a singleton must be dead.
+/// With the second that the fence takes, this is below the 8.5 s in which a singleton must be dead.
 const WATCHDOG_SECONDS: u32 = 6;
 
 /// A unit that gets a drop-in.
