@@ -101,7 +101,9 @@ def stop_during_takeover(site: Deployment) -> None:
         third.run("systemctl stop ntfy")
         active.run("systemctl stop ntfy")
         successor.run(f"sleep {step * 0.03}; systemctl stop ntfy")
-        until("no instance", lambda: "ntfy runs" not in site.machines["db2"].run("sqlrep status"), 20)
+        until(
+            "no instance", lambda: "ntfy runs" not in site.machines["db2"].run("sqlrep status"), 20
+        )
         active.run("systemctl start ntfy; systemctl is-active ntfy")
         site.run_everywhere("systemctl start ntfy")
 
@@ -124,7 +126,9 @@ def lose_companion(site: Deployment, load: Load, signal: str, limit: float) -> N
         active.run(f"systemctl kill --kill-whom=main --signal={signal} sqlrep-app@ntfy")
         began = time.monotonic()
         active.run(f"timeout 30 tail --pid={program} --sleep-interval=0.1 -f /dev/null")
-        check_time(f"until the program has ended after SIG{signal}", time.monotonic() - began, limit)
+        check_time(
+            f"until the program has ended after SIG{signal}", time.monotonic() - began, limit
+        )
 
 
 def check_mistakes(site: Deployment, load: Load) -> None:
