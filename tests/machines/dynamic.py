@@ -58,7 +58,7 @@ def test(site: Deployment) -> None:
     site.begin(db1)
     db1.run("systemctl enable notes.socket; systemctl stop notes")
     until("the stop", lambda: "notes runs" not in db1.run("sqlrep status"))
-    db1.run("systemctl start notes.socket notes")
+    db1.run("systemctl start notes")
     site.join(db2, db3)
     load.add(*ADDRESSES)
     site.wait_until_healthy()

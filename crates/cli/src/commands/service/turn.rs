@@ -43,12 +43,14 @@ pub(super) async fn wait(names: &Runtime) -> Result<BufReader<UnixStream>, Strin
 /// Waits briefly until the service may start, so that `systemctl start` reports the real start.
 /// Otherwise returns why it is skipped. The companion then starts it when its turn comes.
 pub(super) async fn wait_for_condition(names: &Runtime) -> Result<(), String> {
-    if names.condition().exists() {
+    // A service that overtook the companion's job for its socket would start without that socket.
+    let is_met = || names.condition().metadata().is_ok_and(|it| it.len() > 0);
+    if is_met() {
         return Ok(());
     }
     let met = async {
         let _turn = wait(names).await?;
-        while !names.condition().exists() {
+        while !is_met() {
             sleep(PAUSE).await;
         }
         Ok(())

@@ -70,6 +70,15 @@ impl Units {
             .ok()
     }
 
+    async fn show_eventually(names: &[String]) -> Vec<Unit> {
+        loop {
+            match Self::show(names).await {
+                Some(units) => return units,
+                None => sleep(STOP_INTERVAL).await,
+            }
+        }
+    }
+
     /// Without a generation, the drop-in gives a singleton one with which no commit succeeds.
     pub(super) fn set_generation(&self, generation: Option<u64>) -> Result<(), String> {
         let line =
@@ -80,16 +89,13 @@ impl Units {
     /// Starts the service, and those of its other units that a boot would start. Returns their
     /// names, starting with the service's own.
     pub(super) async fn start(&self) -> Result<Vec<String>, String> {
-        let mut units = loop {
-            match Self::show(&[&self.names[..], &self.triggers].concat()).await {
-                Some(units) => break units,
-                None => sleep(STOP_INTERVAL).await,
-            }
-        };
+        let units = Self::show_eventually(&self.names).await;
         let ours = [self.runtime.companion_unit(), self.runtime.intent_unit()];
-        let triggers = units.split_off(self.names.len()).into_iter();
-        let StartOrder { mut foreign, own } = StartOrder::of(&units, &ours);
-        foreign.extend(triggers.filter(Unit::is_enabled).map(|it| it.name));
+        let StartOrder { foreign, own } = StartOrder::of(&units, &ours);
+        let mut others = Self::show_eventually(&[&foreign[..], &self.triggers].concat()).await;
+        // Starting a target that is already active would run its one-time units again.
+        others.retain(|it| !it.is_active() && (foreign.contains(&it.name) || it.is_enabled()));
+        let foreign = Vec::from_iter(others.into_iter().map(|it| it.name));
         set_file(&self.runtime.condition(), Some(""))?;
         // This also forgets the starts that count toward a unit's limit.
         control_if_possible(&["reset-failed"], &self.names).await;
@@ -99,6 +105,7 @@ impl Units {
             // A service that stays down is a failure like any other.
             tracing::warn!(%error, "failed to start the service");
         }
+        set_file(&self.runtime.condition(), Some("queued"))?;
         let mut started = self.names.clone();
         started.retain(|name| own.contains(name));
         Ok(started)

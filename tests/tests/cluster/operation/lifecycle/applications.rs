@@ -240,8 +240,10 @@ fn a_service_is_added_to_a_running_cluster_unless_that_has_data() {
     machine.start(&[]);
     succeeds(run(application(&advice, &insert(&second)), ""));
     assert_eq!(mounts(&machine)[1]["database"], "b.db");
-    let again = succeeds(machine.run(&[&add[..], &["--singleton=false"]].concat()));
+    let again = succeeds(machine.run(&add));
     assert!(!again.contains("Restart"), "{again}");
+    succeeds(machine.run(&[&add[..], &["--singleton=false"]].concat()));
+    machine.wait_for_status("notes has a newer set-up");
     let port = ["--singleton=true", "--port=8000"];
     succeeds(machine.run(&[&add[..], &port].concat()));
     assert!(succeeds(machine.run(&add)).contains("--forward=4080:8000"));
