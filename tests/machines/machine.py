@@ -37,6 +37,8 @@ def create_base(base: Path) -> None:
 def create_network() -> None:
     """The caller must have its own network and mount namespaces."""
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
+    # The machines get the device with the mode that udev would give it.
+    run("mknod", "--mode=0666", "/run/fuse", "c", "10", "229")
     run("ip", "link", "add", "lan", "type", "bridge")
     run("ip", "address", "add", "10.77.0.1/24", "dev", "lan")
     run("ip", "link", "set", "lan", "up")
@@ -100,7 +102,7 @@ class Machine:
         command = [
             *["sh", "-ec", f'{enter}exec "$@"', "sh", "systemd-nspawn", "--boot", "--quiet"],
             *["--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"],
-            *[f"--directory={self.root}", f"--machine={self.name}", "--bind=/dev/fuse"],
+            *[f"--directory={self.root}", f"--machine={self.name}", "--bind=/run/fuse:/dev/fuse"],
             *[f"--network-namespace-path=/run/netns/{self.name}", *self.binds],
         ]
         with (self.disk / "console").open("ab") as log:
