@@ -85,6 +85,19 @@ def a_stopped_node_stays_stopped(machine: Machine) -> None:
     machine.run("systemctl start sqlrep")
 
 
+def delay_data_volume(machine: Machine) -> None:
+    """From the next boot on, the node's data and its mounts are on volumes that appear late."""
+    machine.run("systemctl stop notes sqlrep")
+    machine.write(
+        "/etc/systemd/system/late.service",
+        "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nExecStart=sleep 5\n",
+    )
+    for number, path in enumerate(["/var/lib/sqlrep", "/var/lib/sqlrep-mounts"]):
+        options = "bind,nofail,x-systemd.requires=late.service"
+        machine.run(f"mv {path} /volume{number}; mkdir {path}")
+        machine.run(f"echo /volume{number} {path} none {options} >> /etc/fstab")
+
+
 def add_again(site: Deployment) -> None:
     """The cluster still has its tables, and each machine has the file that was moved out."""
     db1, *others = site.machines.values()
@@ -137,9 +150,11 @@ def test(site: Deployment) -> None:
 
     print("rebooting a machine")
     with load.running(ADDRESSES, pause_max=10):
+        delay_data_volume(db3)
         db3.kill()
         db3.boot()
         load.add(ADDRESSES[2])
+    assert "Failed" not in db3.run("journalctl --boot --unit=sqlrep --identifier=systemd")
     load.check(*ADDRESSES)
 
     print("restoring")

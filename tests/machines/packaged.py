@@ -1,6 +1,7 @@
 """Two services from Debian's packages on one cluster: ntfy as a singleton, and Roundcube."""
 
 import time
+from pathlib import Path
 
 import ntfy
 import roundcube
@@ -28,6 +29,15 @@ def use_everywhere(site: Deployment, load: Load) -> None:
         roundcube.visit(machine)
     site.wait_until_healthy()
     load.check(*ntfy.ADDRESSES)
+
+
+def check_libraries(machine: Machine) -> None:
+    """PHP-FPM starts as root, so nobody else may be able to replace what it loads."""
+    variables = machine.run(f"cat /run/sqlrep-app/{roundcube.SERVICE}/{roundcube.SERVICE}.*.env")
+    library = variables.split('LD_PRELOAD="')[1].split('"')[0]
+    machine.run(f"grep -q {library} /proc/{machine.main_process(roundcube.SERVICE)}/maps")
+    paths = " ".join(str(it) for it in [Path(library), *Path(library).parents])
+    assert set(machine.run(f"stat --format='%U %a' {paths}").splitlines()) == {"root 755"}
 
 
 def join_late(site: Deployment, machine: Machine, through: str) -> None:
@@ -179,6 +189,7 @@ def test(site: Deployment) -> None:
     use_everywhere(site, load)
     for machine in site.machines.values():
         roundcube.check_timers(machine)
+        check_libraries(machine)
 
     print("adding a mount")
     add_accounts(site)

@@ -177,7 +177,13 @@ fn dependencies(stage: &Path) -> TaskResult<String> {
     let created = fs::create_dir(&source).and_then(|()| fs::write(source.join("control"), ""));
     created.map_err(failed(&source))?;
     let files = ["package/usr/bin/sqlrep", "package/usr/lib/libsqlrep.so"];
-    let output = run_in(stage, &["dpkg-shlibdeps", "-O", files[0], files[1]])?;
+    // A compiler that Debian hasn't packaged puts its own libgcc first in the loader's search.
+    let triplet = run_in(stage, &["dpkg-architecture", "-qDEB_HOST_MULTIARCH"])?;
+    let debians = format!("-l/lib/{}", triplet.trim());
+    let output = run_in(
+        stage,
+        &["dpkg-shlibdeps", "-O", &debians, files[0], files[1]],
+    )?;
     let found = output.trim().strip_prefix("shlibs:Depends=");
     (found.map(str::to_owned)).ok_or(format!("dpkg-shlibdeps found no dependencies: {output}"))
 }

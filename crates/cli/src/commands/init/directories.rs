@@ -153,8 +153,7 @@ impl Directories {
 
     /// Lets the node write outside its usual directories. Returns a note for each hidden one.
     fn write_drop_in(&self) -> Result<Vec<String>, String> {
-        let mut lines = self.ordering()?;
-        lines.push("[Service]\n".to_owned());
+        let mut lines = Vec::new();
         let mut notes = Vec::new();
         for path in [&self.data]
             .into_iter()
@@ -171,7 +170,11 @@ impl Directories {
                 lines.push(format!("ReadWritePaths={}\n", quote(&format!("-{text}"))));
             }
         }
-        unit_files::install(DROP_IN, &lines.concat())?;
+        // A container without systemd may be unable to write the file, and seldom needs it.
+        if systemd::is_running() || !lines.is_empty() {
+            let text = format!("{}[Service]\n{}", self.ordering()?.concat(), lines.concat());
+            unit_files::install(DROP_IN, &text)?;
+        }
         Ok(notes)
     }
 }

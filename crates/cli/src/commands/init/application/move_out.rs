@@ -114,14 +114,14 @@ fn remove_service(
     let mut lines = restore_files(&mounted, &member)?;
     if has_units {
         drop_in::uninstall(application, &service.units)?;
+        if records.is_wrapped(name) {
+            wrapped::uninstall(&layout)?;
+        }
+        systemd::reload()?;
         lines.push(format!("{name} has its original unit again."));
     }
     if records.is_wrapped(name) {
-        wrapped::uninstall(&layout)?;
         wrapped::unconfigure(application, &layout, config);
-    }
-    if has_units {
-        systemd::reload()?;
     }
     let mut others = records.services.clone();
     others.retain(|it| it.application.service != *name);
