@@ -145,7 +145,8 @@ def check_mistakes(site: Deployment, load: Load) -> None:
     def restart_with(settings: str) -> None:
         for machine in site.machines.values():
             machine.write(ntfy.CONFIG, settings)
-            machine.run("systemctl restart ntfy")
+            # As without sqlrep, a crash loop uses up the unit's limit of starts.
+            machine.run("systemctl reset-failed ntfy; systemctl restart ntfy")
 
     restart_with(ntfy.SETTINGS + "cache-duration: never")
     site.wait_for_problem("application_failing", "journalctl -u ntfy")

@@ -42,8 +42,8 @@ impl Runtime {
         ["/run/sqlrep-app", &self.name].iter().collect()
     }
 
-    /// The file whose existence is the condition for starting the service's units. It is empty until
-    /// the companion has queued their jobs.
+    /// The file whose existence is the condition for starting the service's units. It is empty
+    /// until the companion has queued their jobs.
     pub(crate) fn condition(&self) -> PathBuf {
         self.directory().join("active")
     }

@@ -34,15 +34,17 @@ pub(super) fn update_applications(arguments: &InitArguments) -> Result<String, S
     if own_secret.exists() {
         known.merge(ClusterSecret::read(&own_secret)?.services.entries());
     }
-    if let Cluster::Running(member) = &cluster {
-        member.add_services_to(&mut known);
-    }
+    let unanswered = match &cluster {
+        Cluster::Running(member) => member.add_services_to(&mut known),
+        _ => None,
+    };
 
     let before = config.0.clone();
     let setup = Setup::check(arguments, known, &mut config, &cluster)?;
     let catalog = setup.catalog.clone();
     let is_change = setup.is_change;
     let mut applied = setup.apply(arguments, &config, &cluster)?;
+    applied.notes.extend(unanswered);
     if !applied.seeds.is_empty() {
         // A mount without a service isn't among the seeds of a later command.
         if let Some(FirstStart::MoveIn(earlier)) = FirstStart::read(&data)? {

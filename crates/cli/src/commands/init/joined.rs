@@ -31,12 +31,12 @@ fn addresses(join: &[Address], first: &str) -> Vec<String> {
     others.chain([first.to_owned()]).collect()
 }
 
-/// Adds the cluster's current services to `known`, if a node responds.
+/// Adds the cluster's current services to `known`. Returns a note if no node responds.
 pub(super) fn add_services(
     join: &[Address],
     secret: &ClusterSecret,
     known: &mut Catalog,
-) -> Result<(), String> {
+) -> Result<Option<String>, String> {
     let directory = tempfile::tempdir();
     let directory = directory.map_err(|error| format!("failed to create a directory: {error}"))?;
     let profile = client_profile(addresses(join, &secret.first));
@@ -50,8 +50,7 @@ pub(super) fn add_services(
         directory.path(),
         &all.map(|(name, text)| File { name, reader, text }),
     )?;
-    Member::of(directory.path())?.add_services_to(known);
-    Ok(())
+    Ok(Member::of(directory.path())?.add_services_to(known))
 }
 
 #[cfg(test)]

@@ -83,8 +83,9 @@ fn init(arguments: &InitArguments) -> Result<String, String> {
         false => Cluster::Foreign,
     };
     let mut known = secret.services.clone();
+    let mut unanswered = None;
     if !arguments.join.is_empty() && !arguments.application.no_service {
-        joined::add_services(&arguments.join, &secret, &mut known)?;
+        unanswered = joined::add_services(&arguments.join, &secret, &mut known)?;
     }
     let setup = Setup::check(arguments, known, &mut config, &cluster)?;
     let data = Directories::of(arguments, &config)?.data;
@@ -106,7 +107,8 @@ fn init(arguments: &InitArguments) -> Result<String, String> {
         vacate(&data)?;
     }
     secret.services.clone_from(&setup.catalog);
-    let applied = setup.apply(arguments, &config, &cluster)?;
+    let mut applied = setup.apply(arguments, &config, &cluster)?;
+    applied.notes.extend(unanswered);
     if !applied.seeds.is_empty() {
         first = FirstStart::MoveIn(applied.seeds.iter().cloned().collect());
     }

@@ -69,16 +69,16 @@ impl Member {
         Catalog::decode(settings[SERVICES].as_str().unwrap_or_default())
     }
 
-    /// Adds the cluster's services to `known`. A machine can also be set up while its cluster is
-    /// unreachable, and its node then reports a set-up that is outdated.
-    pub(in crate::commands::init) fn add_services_to(&self, known: &mut Catalog) {
-        match self.read_services() {
-            Ok(current) => known.merge(current.entries()),
-            Err(why) => terminal::note(&format!(
-                "note: failed to ask the cluster for its services: {why}. If they have changed, \
-                 run sqlrep init again once this machine's node is running\n"
-            )),
-        }
+    /// Adds the cluster's services to `known`, or else returns a note for the operator. A machine
+    /// can be set up before its cluster runs, and its node then reports a set-up that is outdated.
+    pub(in crate::commands::init) fn add_services_to(&self, known: &mut Catalog) -> Option<String> {
+        let added = self.read_services().map(|it| known.merge(it.entries()));
+        added.err().map(|why| {
+            format!(
+                "If the cluster's services have changed, run sqlrep init again once this node is \
+                 running.\nThe cluster didn't say: {why}"
+            )
+        })
     }
 
     /// Stores the services in the cluster, unless it has them. Without `is_required`, a failure is
