@@ -5,8 +5,8 @@ use crate::options::{Seed, ServerOptions};
 use sqlrep_core::DatabaseId;
 use sqlrep_node::Node;
 use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, DatabaseInfo, NamedDatabase};
-use sqlrep_service::{Database, Role, Task, TaskOutcome, WriteOptions};
-use sqlrep_sql::{Outcome, Request};
+use sqlrep_service::{Database, QueryOptions, Role, Task, TaskOutcome, WriteOptions};
+use sqlrep_sql::{Outcome, Request, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Job {
     }
 }
 
-/// The checksum of each named database after a job's last run on it.
+/// The checksum at which each named database needs no further run of a job.
 type Visited = BTreeMap<DatabaseId, u64>;
 
 /// Runs `job` once per interval while this node is the leader.
@@ -103,12 +103,23 @@ async fn run_on_named(node: &Node, job: Job, visited: &mut Visited) -> Result<()
             visited.insert(row.id, row.checksum);
         } else if row.id != DatabaseId::DEFAULT && admin.role() == Role::Leader {
             let run = async {
-                let ran = job.run_on(&*catalog.open(&row.name).await?).await;
-                Ok((ran, catalog.describe(&row.name).await?))
+                let database = catalog.open(&row.name).await?;
+                let ran = job.run_on(&*database).await;
+                // A write can follow the job at once, and must not count as visited.
+                let settled = match job {
+                    // This run's own change causes one more, which has nothing to write.
+                    Job::Optimize => Some(row.checksum),
+                    // Every VACUUM changes the checksum.
+                    Job::Vacuum => {
+                        let after = catalog.describe(&row.name).await?.checksum;
+                        (!has_free_pages(&*database).await?).then_some(after)
+                    }
+                };
+                Ok((ran, settled))
             };
             let error = match run.await {
-                Ok((Ok(()), after)) => {
-                    visited.insert(row.id, after.checksum);
+                Ok((Ok(()), settled)) => {
+                    visited.extend(settled.map(|checksum| (row.id, checksum)));
                     continue;
                 }
                 Err(DatabaseError::NotFound | DatabaseError::Reserved) => continue,
@@ -119,6 +130,15 @@ async fn run_on_named(node: &Node, job: Job, visited: &mut Visited) -> Result<()
         }
     }
     result
+}
+
+async fn has_free_pages(database: &dyn Database) -> Result<bool, DatabaseError> {
+    let request = Request::query("PRAGMA freelist_count");
+    let response = database
+        .query(request, QueryOptions::linearizable())
+        .await?;
+    let outcomes = &response.reply.outcomes[..];
+    Ok(!matches!(outcomes, [Outcome::Rows(rows)] if rows.values == [[Value::Integer(0)]]))
 }
 
 async fn optimize(database: &dyn Database) -> Result<(), String> {
