@@ -13,6 +13,7 @@ from commands import CommandError, check_time, until
 from machine import NAMES, Machine
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/applications/three-machines.md"
+ALERTS = GUIDE.parents[2] / "deploy/alerts.yaml"
 EXAMPLE_FLAGS = "--service notes --mount /srv/notes/notes.db"
 FURTHER_FLAGS = "--service wiki --mount /srv/wiki/wiki.db"
 SECRET = "/etc/sqlrep/cluster-secret"
@@ -96,6 +97,10 @@ class Deployment:
     def status(self, name: str) -> Any:
         return json.loads(self.machines[name].run("sqlrep status --json 2>/dev/null"))
 
+    def get(self, name: str, path: str) -> str:
+        access = '--cacert /etc/sqlrep/ca.pem --user "admin:$(cat /etc/sqlrep/admin-password)"'
+        return self.machines[name].run(f"curl --fail --silent {access} https://{name}:4001{path}")
+
     def problems(self, name: str) -> set[tuple[str, str]]:
         return {(it["node"], it["kind"]) for it in self.status(name)["problems"]}
 
@@ -123,14 +128,20 @@ class Deployment:
             machine.run(script)
 
     def wait_for_problem(self, kind: str, fragment: str) -> None:
-        """The manual promises each problem within a minute."""
+        """The manual promises each problem within a minute, also in the console and the alerts."""
         began = time.monotonic()
 
-        def is_listed() -> bool:
-            problems = self.status("db2")["problems"]
-            return any(it["kind"] == kind and fragment in it["message"] for it in problems)
+        def find_node() -> str | None:
+            # The console shows this list.
+            problems = json.loads(self.get("db2", "/v1/problems"))["problems"]
+            found = [it for it in problems if it["kind"] == kind and fragment in it["message"]]
+            return str(found[0]["node"]) if found else None
 
-        until(kind, is_listed)
+        node = until(kind, find_node)
+        metric = f'sqlrep_problem{{kind="{kind}"}}'
+        until(metric, lambda: f"{metric} 1" in self.get(node, "/metrics"))
+        # A rule with `for:` would delay the alert.
+        assert f"expr: {metric} == 1\n        annotations:" in ALERTS.read_text(), kind
         check_time(f"until {kind}", time.monotonic() - began, 60)
         expect_failure(self.machines["db2"], "sqlrep status --check", kind)
 

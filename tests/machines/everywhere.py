@@ -132,7 +132,7 @@ def test(site: Deployment) -> None:
     load.add(*ADDRESSES)
     site.wait_until_healthy()
     load.check(*ADDRESSES)
-    assert site.states("db1") == dict.fromkeys(NAMES, "running")
+    until("three instances", lambda: site.states("db1") == dict.fromkeys(NAMES, "running"))
     unreplicated_writes_are_noticed(site, load)
 
     a_stopped_node_stays_stopped(db3)

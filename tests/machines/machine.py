@@ -103,6 +103,8 @@ class Machine:
             *["sh", "-ec", f'{enter}exec "$@"', "sh", "systemd-nspawn", "--boot", "--quiet"],
             *["--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"],
             *[f"--directory={self.root}", f"--machine={self.name}", "--bind=/run/fuse:/dev/fuse"],
+            # An ordinary machine has these calls.
+            "--system-call-filter=fanotify_init fanotify_mark",
             *[f"--network-namespace-path=/run/netns/{self.name}", *self.binds],
         ]
         with (self.disk / "console").open("ab") as log:

@@ -53,6 +53,16 @@ def check_sandbox(machine: Machine) -> None:
     assert int(status["CapBnd:"][0], 16) == 0 and status["Seccomp:"] == ["2"], status
 
 
+def check_stray_database(site: Deployment) -> None:
+    """The file is outside the service's directories, and is open only for a moment."""
+    active = site.active()
+    join = "for it in $(find /sys/fs/cgroup -name pocketbase.service); do echo $$ > $it/cgroup.procs"
+    write = "sqlite3.connect('/opt/own.db').execute('CREATE TABLE t (x)').connection.close()"
+    active.run(f'{join}; done; python3 -c "import sqlite3, time; {write}; time.sleep(0.3)"')
+    site.wait_for_problem("unreplicated_file", "/opt/own.db")
+    active.run("rm /opt/own.db")
+
+
 def test(site: Deployment) -> None:
     load = Load(write, read)
     site.share(DIRECTORY)
@@ -70,7 +80,8 @@ def test(site: Deployment) -> None:
     load.add(*ADDRESSES)
     site.wait_until_healthy()
     load.check(*ADDRESSES)
-    assert site.states("db1") == {"db1": "running", "db2": "waiting", "db3": "waiting"}
+    expected = {"db1": "running", "db2": "waiting", "db3": "waiting"}
+    until("one instance", lambda: site.states("db1") == expected)
     check_sandbox(db1)
     own = db2.run(f"find {DIRECTORY} -name '*.db*' -printf '%f %y\\n' -o -name '*sqlrep*' -print")
     assert sorted(own.splitlines()) == ["auxiliary.db l", "data.db l"], own
@@ -97,6 +108,9 @@ def test(site: Deployment) -> None:
     assert "admin@example.com" in db3.run("sqlrep shell -c 'SELECT email FROM _superusers'")
     expect_failure(db2, f"runuser -u nobody -- head /var/lib/sqlrep-mounts/{ENTRANCE}", "denied")
     site.run_everywhere("systemctl start pocketbase")
+
+    print("writing another database")
+    check_stray_database(site)
 
     print("restoring")
     site.lose_all_and_restore()

@@ -137,6 +137,11 @@ async fn accompany(
     }
     // A mount's thread keeps a copy of every open descriptor, so the sockets must come later.
     let mounts = Arc::new(mount(&service, &layout, pairs, &shown[0]).await?);
+    if application.fuse
+        && let Err(error) = reporter.watch_closes(Processes::OfUnits(service.units.clone()))
+    {
+        tracing::warn!(%error, "failed to use fanotify; only open databases can be noticed");
+    }
     let start = |forward| Forwarder::start(forward, lease.view(), network);
     let forwarder = forward.as_ref().map(start).transpose()?;
     let listener = tasks::bind(&Runtime::of(&application).socket())?;

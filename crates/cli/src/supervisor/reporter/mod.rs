@@ -5,6 +5,8 @@
     reason = "a supervisor never runs in a simulation"
 )]
 
+#[cfg(target_os = "linux")]
+mod closes;
 mod port;
 mod processes;
 mod strays;
@@ -18,6 +20,7 @@ use sqlrep_extension::Error;
 use sqlrep_extension::direct::{notify, read_marker, report_application, report_troubles};
 use sqlrep_pages_wire::opening::{Application, Opening, Troubles};
 use sqlrep_user_file::unreplicated::{INTERVAL, Watch};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,6 +51,8 @@ struct Known {
     failure: Option<String>,
     obstacle: Option<String>,
     view: Option<watch::Receiver<View>>,
+    /// The files that the program has closed since the last report.
+    closed: BTreeSet<PathBuf>,
 }
 
 struct Mount {
@@ -95,6 +100,8 @@ impl Reporter {
         thread.spawn(move || {
             let mut pause = FIRST_PAUSE;
             while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
+                let closed = std::mem::take(&mut shared.lock().closed);
+                reports.strays.add_closed(closed);
                 let known = shared.lock().clone();
                 reports.send(&known);
                 pause = INTERVAL;
@@ -106,6 +113,34 @@ impl Reporter {
     /// Also reports a standby that can't take over, and a program that doesn't listen.
     pub(crate) fn follow(&self, lease: &Lease) {
         self.known.lock().view = Some(lease.view());
+    }
+
+    /// Also notices a database that the `processes` have open only for a moment.
+    #[cfg(target_os = "linux")]
+    pub(super) fn watch_closes(&self, processes: Processes) -> io::Result<()> {
+        let closes = closes::Closes::watch()?;
+        let known = self.known.clone();
+        let watch = move || loop {
+            // Each failure has used up an event, such as that of a file that can't be opened.
+            let paths = closes.next(&processes).unwrap_or_else(|error| {
+                tracing::debug!(%error, "failed to read a closed file");
+                Vec::new()
+            });
+            for path in paths.into_iter().filter(|it| strays::is_stray(it)) {
+                let closed = &mut known.lock().closed;
+                if closed.len() < strays::FOUND_MAX {
+                    closed.insert(path);
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("closes".into());
+        thread.spawn(watch).map(drop)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    #[expect(clippy::unused_self, reason = "only Linux has fanotify")]
+    pub(super) fn watch_closes(&self, _: Processes) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Must be called before the program can connect.

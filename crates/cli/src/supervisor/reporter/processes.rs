@@ -30,7 +30,8 @@ fn parent_of(process: &Path) -> Option<PathBuf> {
 }
 
 impl Processes {
-    fn includes(&self, process: &Path) -> bool {
+    /// Returns whether the process that has this directory in `/proc` is one of them.
+    pub(super) fn includes(&self, process: &Path) -> bool {
         match self {
             Self::Descendants => {
                 let own = std::process::id().to_string();

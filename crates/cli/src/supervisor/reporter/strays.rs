@@ -1,9 +1,8 @@
 //! Finds the ordinary databases that an application writes, wherever they are.
 //!
-//! The library reports each such write. For a program with its own SQLite, the open files of its
-//! processes are searched too, which misses a file that is only ever open for a moment. A file
-//! counts from the second step after that, so that a temporary copy doesn't, and until it is
-//! deleted or declared local.
+//! The library reports each such write. For a program with its own SQLite, the files that its
+//! processes have open or have closed count too. A file is reported from the second step after
+//! that, so that a temporary copy isn't, and until it is deleted or declared local.
 
 use super::processes::Processes;
 use sqlrep_env::Env;
@@ -14,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Maximum numbers of files that are remembered, and that a problem names.
-const FOUND_MAX: usize = 1000;
+pub(super) const FOUND_MAX: usize = 1000;
 const NAMED_MAX: usize = 10;
 
 pub(super) struct Strays {
@@ -45,6 +44,11 @@ impl Strays {
         self.candidates.extend(written);
     }
 
+    pub(super) fn add_closed(&mut self, mut closed: BTreeSet<PathBuf>) {
+        closed.retain(|path| self.has_changed(path));
+        self.candidates.append(&mut closed);
+    }
+
     /// SQLite opens a file for writing even if the program only reads it.
     fn has_changed(&self, path: &Path) -> bool {
         [path, &with_suffix(path, "-wal")].iter().any(|file| {
@@ -61,7 +65,7 @@ impl Strays {
         let all = former.iter().cloned().chain(open);
         let all = all.chain(std::mem::take(&mut self.candidates));
         let is_watched = |path: &Path| self.mounts.iter().any(|mount| is_near(mount, path));
-        let strays = all.filter(|it| !is_in_fuse(it) && is_undeclared(it) && !is_watched(it));
+        let strays = all.filter(|it| is_stray(it) && !is_watched(it));
         self.found = strays.take(FOUND_MAX).collect();
 
         let problem = self.describe(&Vec::from_iter(self.found.intersection(&former)));
@@ -87,6 +91,10 @@ impl Strays {
             )
         })
     }
+}
+
+pub(super) fn is_stray(path: &Path) -> bool {
+    !is_in_fuse(path) && is_undeclared(path)
 }
 
 /// Returns whether `path` is in the directory of a FUSE daemon, which may be this process.
