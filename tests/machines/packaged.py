@@ -54,7 +54,8 @@ def set_up(site: Deployment, load: Load) -> None:
     load.add(f"{db1.address}:2586")
     original = db1.run(UNIT)
     init = f"sqlrep init --address db1 {ntfy.FLAGS}"
-    expect_failure(db1, init, "ntfy.service is running", f"--mount {ntfy.ACCOUNTS}")
+    obstacles = ["ntfy.service is running", f"--mount {ntfy.ACCOUNTS}", "typo.timer"]
+    expect_failure(db1, f"{init} --unit typo.timer", *obstacles)
     db1.write(LOCAL_LIST, "user.db")
     site.begin(db1)
     assert db1.run(UNIT) == original
@@ -79,6 +80,12 @@ def add_accounts(site: Deployment) -> None:
     for machine in [*standbys, active]:
         machine.run("systemctl stop ntfy")
     flags = f"--service ntfy --mount {ntfy.ACCOUNTS}"
+    task = "sqlrep exec ntfy -- flock /var/cache/ntfy/lock sleep 600"
+    until("a free lease", lambda: active.run("sqlrep exec ntfy -- true") == "")
+    active.run(f"systemd-run --unit=task {task}")
+    until("the task", lambda: active.run("ls /var/cache/ntfy/lock"))
+    expect_failure(active, f"sqlrep init {flags}", "sqlrep exec is running")
+    active.run("systemctl stop task")
     site.follow(active, FURTHER, 0, flags)
     site.wait_for_problem("takeover_blocked", "run sqlrep init")
     for machine in standbys:
@@ -127,6 +134,14 @@ def reinstall(site: Deployment, load: Load) -> None:
         active.install(f"ntfy {roundcube.SERVICE}")
     assert site.active() is active and active.main_process("ntfy") not in (0, before)
     assert standby.main_process("ntfy") == 0
+
+    # The guide runs a package's scripts with the databases, so that they can migrate them.
+    apt = "apt-get install --yes --reinstall --no-download"
+    with load.running(ntfy.ADDRESSES, pause_max=10):
+        for service, package in [("ntfy", "ntfy"), (roundcube.SERVICE, "roundcube-core")]:
+            task = f"env DEBIAN_FRONTEND=noninteractive {apt} {package}"
+            active.run(f"sqlrep exec {service} --user root -- {task}")
+    assert site.active() is active
 
 
 def lose_companion(site: Deployment, load: Load, signal: str, limit: float) -> None:

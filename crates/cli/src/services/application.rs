@@ -92,6 +92,15 @@ pub(crate) fn parse_unit(text: &str) -> Result<String, &'static str> {
 }
 
 impl Application {
+    /// Returns the entry that keeps later services from the default database, because a mount
+    /// without a service has used it.
+    pub(crate) fn of_plain_mount() -> Self {
+        Self {
+            is_removed: true,
+            ..Self::default()
+        }
+    }
+
     /// Returns the name of the singleton and of sqlrep's own files, which can't have an `@`.
     pub(crate) fn name(&self) -> String {
         self.service.replace('@', ".")

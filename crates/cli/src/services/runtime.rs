@@ -22,6 +22,11 @@ impl Runtime {
         format!("sqlrep-app@{}.service", self.name)
     }
 
+    /// The unit of the `sqlrep exec` that has this process ID. No service's name has a colon.
+    pub(crate) fn task_unit(&self, process: &str) -> String {
+        format!("sqlrep-task-{}:{process}.service", self.name)
+    }
+
     /// The unit that is active from an operator's start of the service until the stop.
     pub(crate) fn intent_unit(&self) -> String {
         format!("sqlrep-wanted@{}.service", self.name)

@@ -168,7 +168,7 @@ pub(super) enum Renewal {
     ///
     /// Stop the application on all machines first. The cluster keeps its data.
     MoveOut {
-        /// The service. Default: the only one
+        /// The service. Default: the mount without a service, or else the only service
         #[arg(long, value_name = "NAME", value_parser = parse_service)]
         service: Option<String>,
 

@@ -117,9 +117,12 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
             mount.application_revision = application.revision;
             // The markers' directory restricts the access.
             mount.permissions = 0o666;
+            let is_deferred = match application.begin.as_deref() {
+                Some(begin) => begin == "deferred",
+                None => arguments.mount_begin == Some(Begin::Deferred),
+            };
             // FUSE doesn't see BEGIN.
-            mount.begin = match application.fuse || application.begin.as_deref() == Some("deferred")
-            {
+            mount.begin = match application.fuse || is_deferred {
                 true => BeginMode::Deferred,
                 false => BeginMode::Immediate,
             };

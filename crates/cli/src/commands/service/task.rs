@@ -48,7 +48,7 @@ pub(super) fn run(arguments: &ExecArguments) -> Result<i32, Box<dyn Error>> {
     let admit = || runtime.block_on(turn::wait(&names));
     let turn = waiting::show("waiting for the databases", admit)?;
 
-    let name = format!("sqlrep-task-{}.service", std::process::id());
+    let name = names.task_unit(&std::process::id().to_string());
     let mut command = Command::new("systemd-run");
     command.args(["--quiet", "--collect", "--wait", "--pipe", "--pty"]);
     command.args(["--service-type=exec", "--unit", &name]);

@@ -286,6 +286,49 @@ fn services_and_mounts_are_added_later_and_reach_a_machine_with_an_old_secret() 
 }
 
 #[test]
+fn a_new_service_never_gets_the_data_of_a_mount_without_a_service() {
+    for is_moved_out in [true, false] {
+        let mut first = Machine::new();
+        let path = create(&first, "a.db");
+        succeeds(first.init(&["--mount", &path]));
+        first.start(&[]);
+        let mut second = Machine::new();
+        let machine = if is_moved_out {
+            succeeds(move_out(&first));
+            &first
+        } else {
+            let secret = first.path("cluster-secret");
+            succeeds(second.init(&["--join", &first.node.raft, "--secret", &secret]));
+            second.start(&[]);
+            &second
+        };
+        fs::create_dir(machine.path("wiki")).unwrap();
+        let (dir, missing) = (machine.path(""), machine.path("wiki/b.db"));
+        let add = ["init", "--dir", &dir, "--service=wiki", "--mount", &missing];
+        let advice = succeeds(machine.run(&add));
+        assert!(advice.contains("with an empty database"), "{advice}");
+        assert!(succeeds(machine.run(&["db", "list"])).contains("wiki:b.db"));
+    }
+}
+
+#[test]
+fn a_missing_file_is_noted_for_a_new_service_and_rejected_as_an_addition() {
+    let mut machine = Machine::new();
+    succeeds(machine.init(&[]));
+    machine.start(&[]);
+    machine.sql("CREATE TABLE t (x)");
+    fs::create_dir(machine.path("app")).unwrap();
+    let [dir, first, second] = ["", "app/a.db", "app/b.db"].map(|name| machine.path(name));
+    let add = |path| machine.run(&["init", "--dir", &dir, "--service=notes", "--mount", path]);
+    let advice = succeeds(add(&first));
+    assert!(advice.contains("the cluster's existing data"), "{advice}");
+    fails(&add(&second), "create an empty file");
+    fs::write(&second, "").unwrap();
+    succeeds(add(&second));
+    assert!(Path::new(&second).is_symlink());
+}
+
+#[test]
 fn a_service_is_rewound_and_restored_with_all_its_databases() {
     let mut machine = Machine::new();
     let [notes, wiki, users] = ["a.db", "b.db", "c.db"].map(|name| create(&machine, name));

@@ -42,7 +42,7 @@ use super::config::Config;
 use super::directories::Directories;
 use super::files::absolute;
 use super::node_unit::{self, Binary};
-use crate::services::{Catalog, Layout, Records};
+use crate::services::{Application, Catalog, Layout, Records};
 use plain::Plain;
 use service::{Machine, Service};
 use std::path::PathBuf;
@@ -108,7 +108,9 @@ impl Setup {
         let mut obstacles = Vec::new();
         for application in wanted {
             let is_typed = !flags.mount.is_empty();
-            match Service::check(application, is_typed, &setup.machine, cluster) {
+            let mut current = setup.catalog.current();
+            let known = current.find(|it| it.service == application.service);
+            match Service::check(application, known, is_typed, &setup.machine, cluster) {
                 Ok(service) => setup.services.push(service),
                 Err(found) => obstacles.extend(found),
             }
@@ -134,6 +136,7 @@ impl Setup {
             let plain = Plain::check(path, flags, cluster, node)?;
             plain.configure(config);
             setup.plain = Some(plain);
+            setup.catalog.merge([&Application::of_plain_mount()]);
         }
         Ok(setup)
     }

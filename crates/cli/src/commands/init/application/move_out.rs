@@ -77,7 +77,8 @@ fn remove_plain(
         marker: former.path.clone(),
         is_fuse: false,
     }));
-    let lines = restore_files(&mounted, &Member::of(directory)?)?;
+    let member = Member::of(directory)?;
+    let mut lines = restore_files(&mounted, &member)?;
     if let (Some((owner, mode)), Some(first)) = (plain.directory, plain.files.first()) {
         let parent = first.path.with_file_name("");
         let restored = File::open(&parent).and_then(|it| set_access(&it, Some(owner), mode));
@@ -86,8 +87,23 @@ fn remove_plain(
     // The other keys may also serve mounts that the operator has added.
     config.0.remove("mount");
     unmount(directory, &mounted, config)?;
+    // Release 0.1.7 didn't record this during the set-up.
+    let record = Application::of_plain_mount();
+    lines.extend(publish(directory, &record, &member)?);
     store::remove(directory, Records::PLAIN)?;
     Ok(lines)
+}
+
+/// Stores `entry` in the cluster and in this machine's secret.
+fn publish(
+    directory: &Path,
+    entry: &Application,
+    member: &Member,
+) -> Result<Option<String>, String> {
+    let mut catalog = Catalog::default();
+    catalog.merge([entry]);
+    member.publish(&catalog, false)?;
+    renew::store_services(directory, &catalog)
 }
 
 fn remove_service(
@@ -135,14 +151,12 @@ fn remove_service(
         }
     }
 
-    let mut catalog = Catalog::default();
-    catalog.merge([&Application {
+    let removed = Application {
         is_removed: true,
         revision: application.revision.saturating_add(1),
         ..application.clone()
-    }]);
-    member.publish(&catalog, false)?;
-    lines.extend(renew::store_services(directory, &catalog)?);
+    };
+    lines.extend(publish(directory, &removed, &member)?);
     match others.is_empty() {
         true => store::remove(directory, Records::SERVICES)?,
         false => store::write_services(directory, &others)?,

@@ -55,7 +55,7 @@ fn change(
     let mut wanted = match known {
         Some(known) if !known.is_removed => known.clone(),
         _ => {
-            // The default database still has the data of a service that has moved out.
+            // The default database still has the data of an application that has moved out.
             let is_taken = has_own_mount || catalog.entries().iter().any(|it| !it.is_further);
             Application {
                 service: service.to_owned(),

@@ -36,9 +36,11 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Fails with all obstacles. `is_typed` says whether the paths come from flags.
+    /// Fails with all obstacles. `known` is the service's present set-up, and `is_typed` says
+    /// whether the paths come from flags.
     pub(super) fn check(
         application: Application,
+        known: Option<&Application>,
         is_typed: bool,
         machine: &Machine,
         cluster: &Cluster,
@@ -46,15 +48,20 @@ impl Service {
         if !cfg!(target_os = "linux") {
             return Err(vec!["--service requires Linux".to_owned()]);
         }
-        let units = machine.binary.as_ref().map(|_| Units::find(&application));
-        let units = units.transpose().map_err(|mut obstacles| {
-            if !is_typed {
-                obstacles[0] += ". To omit services here, name the others in --service, one at a \
-                                 time, or add --no-service";
-            }
-            obstacles
-        })?;
         let mut obstacles = Vec::new();
+        let units = match machine.binary {
+            None => None,
+            Some(_) => match Units::find(&application, &mut obstacles) {
+                Ok(units) => Some(units),
+                Err(why) if is_typed => return Err(vec![why]),
+                Err(why) => {
+                    return Err(vec![format!(
+                        "{why}. To omit services here, name the others in --service, one at a \
+                         time, or add --no-service"
+                    )]);
+                }
+            },
+        };
         let account = Account::of(&application, units.as_ref().map(Units::own));
         let mut service = Self {
             layout: Layout::of(&machine.directory, &application),
@@ -69,7 +76,17 @@ impl Service {
             units,
         };
         for path in service.application.files.clone() {
-            obstacles.extend(service.add_file(&path, is_typed, cluster).err());
+            let is_addition = known.is_some_and(|it| !it.files.contains(&path));
+            // A mount stays until its service moves out, so a typo would be costly.
+            if is_addition && path.symlink_metadata().is_err() {
+                obstacles.push(format!(
+                    "{} doesn't exist; correct the path, run this on the machine that has the \
+                     file, or create an empty file there for a new database",
+                    path.display()
+                ));
+            } else {
+                obstacles.extend(service.add_file(&path, is_typed, cluster).err());
+            }
         }
         obstacles.extend(service.check_units(machine));
         match obstacles.is_empty() {
@@ -92,10 +109,15 @@ impl Service {
         let file = Mounted::check(path, application, &self.layout, cluster, is_managed(path))?;
         if let Some(found) = &file.found {
             (self.application.attributes).insert(path.to_owned(), found.attributes);
-        } else if is_typed && !path.is_symlink() && cluster.lacks_data(file.database.as_deref())? {
-            undeclared::check_not_mistyped(path, application, is_managed)?;
+        } else if is_typed && !path.is_symlink() {
+            let gets = if cluster.lacks_data(file.database.as_deref())? {
+                undeclared::check_not_mistyped(path, application, is_managed)?;
+                "an empty database"
+            } else {
+                "the cluster's existing data"
+            };
             self.notes.push(format!(
-                "{} doesn't exist, so the application starts with an empty database.",
+                "{} doesn't exist, so the application starts with {gets}.",
                 path.display()
             ));
         }
@@ -138,6 +160,9 @@ impl Service {
         let application = &self.application;
         if machine.records.is_wrapped(&application.service) {
             wrapped::unconfigure(application, &self.layout, config);
+        }
+        if application.fuse && self.units.is_some() {
+            wrapped::check_no_other_mount(&self.layout, config)?;
         }
         config.set(
             "services",

@@ -4,40 +4,42 @@ use super::drop_in::Target;
 use crate::commands::library::check_loads_library;
 use crate::output::terminal;
 use crate::services::{Application, DROP_IN, Layout, Runtime, suitability};
-use crate::systemd::{Directives, Unit};
+use crate::systemd::{self, Directives, Unit};
 use std::path::Path;
 
 /// The units that get a drop-in, starting with the service's own.
 pub(super) struct Units(pub(super) Vec<Unit>);
 
 impl Units {
-    /// A timer stands for the service that it starts, and each service brings its sockets.
-    pub(super) fn find(application: &Application) -> Result<Self, Vec<String>> {
+    /// A timer stands for the service that it starts, and each service brings its sockets. Fails
+    /// without the service's own unit. Any other that can't be used adds to the `obstacles`.
+    pub(super) fn find(
+        application: &Application,
+        obstacles: &mut Vec<String>,
+    ) -> Result<Self, String> {
         let mut pending = vec![application.unit()];
         pending.extend(application.units.iter().cloned());
         let mut units = Vec::<Unit>::new();
-        let mut obstacles = Vec::new();
         while !pending.is_empty() {
             let names = std::mem::take(&mut pending);
-            for unit in Unit::show_all(&names).map_err(|why| vec![why])? {
-                if let Some(why) = suitability::absence(&unit) {
+            for unit in Unit::show_all(&names)? {
+                let is_stale = unit.property("NeedDaemonReload") == "yes";
+                let stale = || format!("{} has changed; run systemctl daemon-reload", unit.name);
+                if let Some(why) = suitability::absence(&unit).or_else(|| is_stale.then(stale)) {
+                    if units.is_empty() {
+                        return Err(why);
+                    }
                     obstacles.push(why);
-                } else if unit.property("NeedDaemonReload") == "yes" {
-                    let name = &unit.name;
-                    obstacles.push(format!("{name} has changed; run systemctl daemon-reload"));
                 } else if !unit.is_socket() && !unit.name.ends_with(".service") {
                     pending.extend(unit.words("Triggers"));
                 } else if !units.iter().any(|it| it.name == unit.name) {
                     pending.extend(suitability::sockets(&unit));
-                    pending.extend(socket_with_name_of(&unit).map_err(|why| vec![why])?);
+                    pending.extend(socket_with_name_of(&unit)?);
                     units.push(unit);
                 }
             }
         }
-        match obstacles.is_empty() {
-            true => Ok(Self(units)),
-            false => Err(obstacles),
-        }
+        Ok(Self(units))
     }
 
     pub(super) fn own(&self) -> &Unit {
@@ -113,8 +115,15 @@ fn check_program(application: &Application, unit: &Unit, program: &Path) -> Resu
     Ok(())
 }
 
-/// Fails if one of a service's `units` runs, or if the service stands by.
+/// Fails if one of a service's `units` or tasks runs, or if the service stands by.
 pub(super) fn check_stopped(application: &Application, units: &[String]) -> Result<(), String> {
+    let tasks = Runtime::of(application).task_unit("*");
+    let tasks = systemd::control(&["list-units", "--plain", "--no-legend", &tasks])?;
+    if let Some(task) = tasks.split_whitespace().next() {
+        return Err(format!(
+            "a command of sqlrep exec is running as {task}; wait until it has ended"
+        ));
+    }
     let mut running = Unit::show_all(units)?;
     running.retain(|unit| !unit.is_down());
     let mut names = Vec::from_iter(running.into_iter().map(|unit| unit.name));

@@ -35,8 +35,30 @@ pub(super) fn unconfigure(application: &Application, layout: &Layout, config: &m
             keys.remove("mount-database");
         }
     }
-    if !OTHER_MOUNTS.iter().any(|key| keys.contains_key(*key)) {
-        keys.retain(|key, _| key != "mount-mode" && key != "mount-begin");
+    let has_others = OTHER_MOUNTS.iter().any(|key| keys.contains_key(*key));
+    if !has_others {
+        keys.remove("mount-mode");
+    }
+    // Services follow this key, so it stays only as the operator's choice, or for their mounts.
+    let written = application.begin.as_deref().unwrap_or("immediate");
+    let is_chosen = has_others || config.get("mount-begin") != Some(written);
+    if !is_chosen || application.fuse && config.get("mount-begin") == Some("deferred") {
+        config.0.remove("mount-begin");
+    }
+}
+
+/// The manual of release 0.1.7 put the operator's mounts among the markers. With FUSE, root reads
+/// those, so the service's user loses access to them.
+pub(super) fn check_no_other_mount(layout: &Layout, config: &Config) -> Result<(), String> {
+    let markers = layout.markers().display().to_string();
+    let values = OTHER_MOUNTS.iter().map(|key| (key, config.0.get(*key)));
+    let mut values = values.filter_map(|(key, value)| Some((key, value?.to_string())));
+    match values.find(|(_, value)| value.contains(&markers)) {
+        Some((key, _)) => Err(format!(
+            "the configuration's {key} is in {markers}, which only the node will be able to \
+             enter; move that mount to a directory that only its user and the node can enter"
+        )),
+        None => Ok(()),
     }
 }
 
@@ -81,5 +103,30 @@ mod tests {
             left(", 'c=/l/markers/c'").parse::<toml::Table>(),
             own.parse()
         );
+    }
+
+    #[test]
+    fn only_an_edited_begin_mode_stays() {
+        let left = |fuse: bool, begin: &str| {
+            let application = Application {
+                fuse,
+                ..Application::default()
+            };
+            let mut config = Config(format!("mount-begin = '{begin}'").parse().unwrap());
+            unconfigure(&application, &Layout("/l".into()), &mut config);
+            config.get("mount-begin").map(str::to_owned)
+        };
+        assert_eq!(left(false, "immediate"), None);
+        assert_eq!(left(true, "deferred"), None);
+        assert_eq!(left(false, "deferred").as_deref(), Some("deferred"));
+    }
+
+    #[test]
+    fn a_mount_among_the_markers_is_an_obstacle() {
+        let check =
+            |text: &str| check_no_other_mount(&Layout("/l".into()), &Config(text.parse().unwrap()));
+        assert_eq!(check("mount-read-only = '/srv/a'"), Ok(()));
+        let why = check("mount-database = ['c=/l/markers/c']").unwrap_err();
+        assert!(why.contains("mount-database is in /l/markers"), "{why}");
     }
 }
