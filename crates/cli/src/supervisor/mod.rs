@@ -7,7 +7,7 @@
 //! At a terminal, a program without a lease stays in the foreground group. Ctrl-C can then reach it
 //! twice, and it isn't killed when its supervisor is.
 //!
-//! The [`companion`] does the same for a service that systemd runs, without being its parent.
+//! The [`companion`] holds the lease and reports for a service that systemd runs.
 
 pub(crate) mod companion;
 mod deadline;

@@ -204,8 +204,8 @@ impl<'a> Turns<'a> {
             self.reporter
                 .set_failure(Some(format!("{failure}, {remedy}")));
         }
-        // An operator's start can follow a stop at once, and have passed the condition already.
         self.units.forbid_starts();
+        // An operator's start can follow a stop at once, and have passed the condition already.
         self.intent.refresh().await;
         let is_wanted = || failure.is_none() && self.wants_service();
         if !self.units.stop_unless(is_wanted).await {
