@@ -233,6 +233,14 @@ impl Builder {
         self
     }
 
+    /// Lets reads through this node's mounts use a lease instead of a round trip to a quorum, like
+    /// `--mount-reads=lease`. They then depend on the machines' clocks, whose rates must differ by
+    /// at most 10%, and writes wait for every node that has a lease. Default: false.
+    pub fn read_leases(mut self, is_on: bool) -> Self {
+        self.data.has_leases = is_on;
+        self
+    }
+
     /// Backs up the cluster continuously to a URL such as `s3://bucket/path`, or to a directory
     /// that all nodes share, like `sqlrep node --backup`. Every node needs the same destination.
     /// Credentials come from the same environment variables as for that command.

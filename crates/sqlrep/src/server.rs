@@ -70,6 +70,7 @@ impl ClientOptions {
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct DataOptions {
     pub(crate) mounts: Vec<PathBuf>,
+    pub(crate) has_leases: bool,
     pub(crate) backup: Option<String>,
     pub(crate) backup_takeover: Vec<String>,
     pub(crate) restore_from: Option<String>,
@@ -95,7 +96,9 @@ impl DataOptions {
         options.node.backup_takeover = self.takeover()?;
         options.seed = self.seed()?;
         for path in self.mounts {
-            options.mounts.push(prepare_mount(path)?);
+            let mut mount = prepare_mount(path)?;
+            mount.leases = self.has_leases;
+            options.mounts.push(mount);
         }
         Ok(())
     }

@@ -283,7 +283,6 @@ test_pages! {
     a_change_of_the_mode_runs_from_start_to_end: "docs/modes.md", [];
     installation_examples_match: "docs/install.md", [];
     mount_guide_runs_from_start_to_end: "docs/applications/mounts.md", [];
-    group_commit_examples_match: "docs/applications/group-commit.md", [];
     failover_guide_runs_from_start_to_end: "docs/applications/failover.md", [];
     database_examples_match: "docs/applications/databases.md", [];
     schema_change_examples_match: "docs/applications/schema-changes.md", ["page"];

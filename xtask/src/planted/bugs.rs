@@ -52,7 +52,23 @@ pub(super) const BUGS: [(&str, Test); 66] = [
         within(
             "sqlrep-extension",
             "extension",
-            "chains::every_commit_shares_the_fate_of_its_predecessor",
+            "chains::every_kind_of_step_fails_after_a_lost_predecessor",
+        ),
+    ),
+    (
+        "chain-error-ungated",
+        within(
+            "sqlrep-extension",
+            "extension",
+            "chains::every_kind_of_step_fails_after_a_lost_predecessor",
+        ),
+    ),
+    (
+        "chain-exposure-unnoticed",
+        within(
+            "sqlrep-extension",
+            "extension",
+            "chains::every_kind_of_step_fails_after_a_lost_predecessor",
         ),
     ),
     (

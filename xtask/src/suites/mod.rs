@@ -314,13 +314,16 @@ const SUITES: &[Suite] = &[
     ]),
     Suite::new("backups", "cargo xtask backups").watches(LITESTREAM),
     Suite::new("django", "cargo xtask apps --django-suite").watches(&[MOUNTS]),
-    Suite::new("packages", "cargo xtask apps --packages")
-        .requires(
-            "root, FUSE, micromamba and x86-64",
-            r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ] && [ "$(uname -m)" = x86_64 ] &&
+    Suite::new(
+        "packages",
+        "tests/sqlite/oldest && cargo xtask apps --packages",
+    )
+    .requires(
+        "root, FUSE, micromamba and x86-64",
+        r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ] && [ "$(uname -m)" = x86_64 ] &&
            command -v micromamba"#,
-        )
-        .watches(&[MOUNTS, &["crates/mounts/fuse/src/"]]),
+    )
+    .watches(&[MOUNTS, &["crates/mounts/fuse/src/"]]),
     Suite::new("migrations", "cargo xtask migrations")
         .requires("root and FUSE", r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ]"#)
         .watches(&[

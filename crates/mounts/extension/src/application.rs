@@ -1,5 +1,7 @@
 //! The application's SQLite connection, as a replicated file sees it.
 
+use crate::steps::Steps;
+
 /// How the other files of a transaction constrain the commit of the replicated file.
 ///
 /// SQLite runs phase one of a commit on each file in the order of attachment, and then phase two.
@@ -17,7 +19,7 @@ pub(crate) enum CommitOrder {
 }
 
 /// The SQLite connection that uses a replicated file.
-pub(crate) trait ApplicationConnection {
+pub(crate) trait ApplicationConnection: Steps {
     /// Returns whether the connection has an open transaction on this file, which prevents SQLite
     /// from beginning again after `SQLITE_BUSY`.
     fn has_read(&self) -> bool;
@@ -43,7 +45,8 @@ pub(crate) trait ApplicationConnection {
 
     fn commit_order(&self) -> CommitOrder;
 
-    /// Returns whether the connection is known to have no attached database.
+    /// Returns whether the connection is known to have no attached or temporary database, and to
+    /// share its cache with no other connection.
     fn has_only_main(&self) -> bool;
 
     /// Calls the application's busy handler, and returns whether to keep waiting.

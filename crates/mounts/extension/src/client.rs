@@ -1,17 +1,19 @@
 //! The requests of one SQLite connection to the node, with reconnection and retries.
 
+mod idle;
 mod pages;
+mod writer;
 
 use std::io;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
+use sqlrep_pages_wire::chain::{AnyRequest, Undecided};
 use sqlrep_pages_wire::directory::{self, OpenMode};
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::work::{LARGE_COMMIT_BYTES, REPORT_INTERVAL, Work};
 use sqlrep_pages_wire::{
-    FailureKind, Hello, Level, Marker, Message, Pages, Request, Response, State, Welcome,
+    FailureKind, Hello, Level, Marker, Message, Pages, Pinned, Request, Response, State, Welcome,
 };
 
 use crate::error::{Error, Result};
@@ -19,7 +21,9 @@ use crate::ffi::clock::continuous_time;
 use crate::generation::GENERATION;
 use crate::link::Link;
 use crate::process::DatabaseId;
-use crate::sleep;
+
+pub(crate) use idle::Idle;
+pub(crate) use writer::Contention;
 
 /// Time beyond the marker's wait after which a silent node is considered unavailable.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(5);
@@ -355,22 +359,24 @@ impl Client {
     /// Begins a transaction at `level`, or else at the mount's.
     pub(crate) fn begin(&mut self, level: Option<Level>) -> Result<Begun> {
         self.activate();
-        let known_level = level.unwrap_or(self.marker.level);
-        match self.link().and_then(|link| link.leased_state(known_level)) {
+        match self.leased_state(level) {
             Some(state) => Ok(Begun {
                 state,
                 pages: Pages::default(),
                 undecided: None,
             }),
-            None => self.pin(level, false),
+            None => self.pin(level),
         }
     }
 
-    /// Like [`begin`](Self::begin), but accepts an offer of the writer, and undecided commits.
-    /// Fails with [`Error::Outdated`] if the link has no such offer, or the node doesn't know that.
-    pub(crate) fn begin_writing(&mut self, level: Option<Level>) -> Result<Begun> {
-        self.activate();
-        self.pin(level, true)
+    fn leased_state(&mut self, level: Option<Level>) -> Option<State> {
+        let level = level.unwrap_or(self.marker.level);
+        self.link()?.leased_state(level)
+    }
+
+    /// Returns whether a transaction could probably begin without a request.
+    pub(crate) fn has_lease(&mut self) -> bool {
+        self.leased_state(None).is_some()
     }
 
     fn activate(&mut self) {
@@ -380,43 +386,45 @@ impl Client {
         }
     }
 
-    fn pin(&mut self, level: Option<Level>, is_writer: bool) -> Result<Begun> {
+    fn pin(&mut self, level: Option<Level>) -> Result<Begun> {
         let mut backoff = self.backoff();
         loop {
             let connected = self.connect(backoff.limit());
-            match connected.and_then(|()| self.pin_once(level, is_writer, backoff.limit())) {
+            match connected.and_then(|()| self.pin_once(level, backoff.limit())) {
                 Err(error) => backoff.pause_after(error)?,
                 begun => return begun,
             }
         }
     }
 
-    fn pin_once(&mut self, level: Option<Level>, is_writer: bool, limit: Instant) -> Result<Begun> {
+    fn pin_once(&mut self, level: Option<Level>, limit: Instant) -> Result<Begun> {
         let (level, requested) = (level.unwrap_or(self.marker.level), continuous_time());
         let since = self.database.with(|database| database.cache.state());
-        match is_writer {
-            false => self.send(&Request::Begin { level, since })?,
-            true => self.send_other(&AnyRequest::BeginWriting { level, since })?,
-        }
-        let (pinned, undecided) = match self.with_link(|link| link.receive(limit))? {
-            AnyResponse::Undecided(pinned, undecided) => (pinned, Some(undecided)),
-            AnyResponse::Common(Response::Pinned(pinned)) => (pinned, None),
-            AnyResponse::Common(Response::Outdated) if is_writer => return Err(Error::Outdated),
-            AnyResponse::Common(other) => return Err(self.failure(Ok(other))),
-            AnyResponse::Hashes(_) => {
-                return Err(self.disconnect(&io::ErrorKind::InvalidData.into()));
-            }
+        self.send(&Request::Begin { level, since })?;
+        let pinned = match self.receive(limit)? {
+            Response::Pinned(pinned) => pinned,
+            other => return Err(self.failure(Ok(other))),
         };
-        let is_valid = |it: &Undecided| is_writer && has_page_size(&it.pages, &pinned.state);
-        if !has_page_size(&pinned.pages, &pinned.state) || !undecided.iter().all(is_valid) {
+        if let Some(link) = self.link() {
+            link.start_lease(&pinned, level, requested);
+        }
+        self.accept_pin(pinned, None, since)
+    }
+
+    /// Moves the process's cache, which had the state `since` at the request, to a new pin.
+    fn accept_pin(
+        &mut self,
+        pinned: Pinned,
+        undecided: Option<Undecided>,
+        since: Option<State>,
+    ) -> Result<Begun> {
+        let is_valid = |pages: &Pages| has_page_size(pages, &pinned.state);
+        if !is_valid(&pinned.pages) || !undecided.iter().all(|it| is_valid(&it.pages)) {
             return Err(self.failure(Ok(Response::Pinned(pinned))));
         }
         let changes = since.zip(pinned.changed.as_deref());
         (self.database).with(|database| database.cache.advance(pinned.state, changes));
         self.cache(&pinned.state, &pinned.pages);
-        if let Some(link) = self.link() {
-            link.start_lease(&pinned, level, requested);
-        }
         Ok(Begun {
             state: pinned.state,
             pages: pinned.pages,
@@ -435,111 +443,6 @@ impl Client {
     pub(crate) fn end_lease(&mut self) {
         if let Some(link) = self.link() {
             link.end_lease();
-        }
-    }
-
-    /// Acquires the writer for a transaction that has read `base`.
-    ///
-    /// While others are ahead, `busy_handler` decides how long to wait. The extension never waits
-    /// for them by itself, because the handler may have to release an interpreter's global lock.
-    /// Without a handler, the transaction can neither wait nor begin again.
-    pub(crate) fn reserve(
-        &mut self,
-        base: Option<State>,
-        busy_handler: Option<&dyn Fn() -> bool>,
-    ) -> Result<()> {
-        let reserved = self.reserve_or_stay(base, busy_handler);
-        if std::mem::take(&mut self.is_queued) {
-            self.release();
-        }
-        reserved
-    }
-
-    /// Like [`reserve`](Self::reserve), but stays in the queue after [`Error::Busy`]. The next call
-    /// continues to wait.
-    pub(crate) fn reserve_or_stay(
-        &mut self,
-        base: Option<State>,
-        busy_handler: Option<&dyn Fn() -> bool>,
-    ) -> Result<()> {
-        let offer = busy_handler.is_some();
-        let request = Request::Reserve { base, offer };
-        let reserved = self.wait_for_writer(|it, limit| it.call(&request, limit), busy_handler);
-        if offer && matches!(reserved, Err(Error::Outdated)) {
-            sleep::skip_next();
-        }
-        reserved
-    }
-
-    /// Acquires or confirms the writer for exclusive locking mode. Returns whether the node keeps
-    /// it across commits, which an earlier release doesn't.
-    #[cfg(not(shared_library))]
-    pub(crate) fn exclude(&mut self, base: State, busy_handler: &dyn Fn() -> bool) -> Result<bool> {
-        use sqlrep_pages_wire::exclusive;
-
-        let mut is_lasting = false;
-        let request = |client: &mut Self, limit| {
-            client.connect(limit)?;
-            is_lasting = client.with_link(|it| it.is_announced(exclusive::STATUS_LINE, limit))?;
-            let (request, offer) = (AnyRequest::Exclude(base), false);
-            let base = Some(base);
-            match is_lasting {
-                true => client.send_other(&request)?,
-                false => client.send(&Request::Reserve { base, offer })?,
-            }
-            client.receive(limit)
-        };
-        let reserved = self.wait_for_writer(request, Some(busy_handler));
-        if std::mem::take(&mut self.is_queued) {
-            self.release();
-        }
-        reserved.map(|()| is_lasting)
-    }
-
-    /// Makes attempts with `request`, which returns the node's first response.
-    fn wait_for_writer(
-        &mut self,
-        mut request: impl FnMut(&mut Self, Instant) -> Result<Response>,
-        busy_handler: Option<&dyn Fn() -> bool>,
-    ) -> Result<()> {
-        let mut backoff = self.backoff();
-        loop {
-            let mut response = match std::mem::take(&mut self.is_queued) {
-                true => Ok(Response::Queued),
-                false => request(self, backoff.limit()),
-            };
-            while matches!(response, Ok(Response::Queued)) {
-                while let Some(link) = self.link().filter(|link| !link.is_readable()) {
-                    let socket = link.descriptor();
-                    if !busy_handler.is_some_and(|handler| sleep::waking_on(socket, handler)) {
-                        self.is_queued = true;
-                        return Err(Error::Busy);
-                    }
-                }
-                // Time in the queue doesn't count as time without a node.
-                backoff = self.backoff();
-                response = self.receive(backoff.limit());
-            }
-            match response {
-                Ok(Response::Granted) => return Ok(()),
-                Ok(Response::Outdated) => {
-                    self.end_lease();
-                    return Err(Error::Outdated);
-                }
-                other => backoff.pause_after(self.failure(other))?,
-            }
-        }
-    }
-
-    /// Leaves the queue or releases the writer. If the node doesn't confirm it, closing the link
-    /// has the same effect.
-    pub(crate) fn release(&mut self) {
-        let sent = self.send(&Request::Release).is_ok();
-        // `Queued` and the final response to a pending request may come first.
-        let is_released =
-            sent && (0..3).any(|_| matches!(self.receive(soon()), Ok(Response::Released)));
-        if !is_released {
-            self.link = None;
         }
     }
 

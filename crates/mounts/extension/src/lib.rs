@@ -9,7 +9,7 @@
 //!
 //! | SQLite's call | Effect |
 //! | --- | --- |
-//! | `SHARED` lock | Pins a state of the database. |
+//! | `SHARED` lock | Pins a state of the database, and first obtains the writer for a write. |
 //! | `RESERVED` lock | Waits for the cluster's writer, by calling the application's busy handler. |
 //! | write | Stores the page in a private overlay. |
 //! | `COMMIT_PHASETWO` | Commits the overlay, and returns once the local node has applied it. |
@@ -80,6 +80,7 @@ mod scratch;
 mod session;
 mod sleep;
 mod snapshot;
+mod steps;
 mod wal_mode;
 mod warnings;
 

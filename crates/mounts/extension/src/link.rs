@@ -59,8 +59,8 @@ impl Drop for Socket {
         if self.owner.is_inherited() {
             // The descriptor was closed at the fork, and its number may be in use again.
             std::mem::forget(self.stream.take());
-        } else {
-            let own = self.stream().as_raw_fd();
+        } else if let Some(stream) = &self.stream {
+            let own = stream.as_raw_fd();
             process::lock().sockets.retain(|socket| *socket != own);
         }
     }
@@ -101,7 +101,42 @@ pub(crate) struct Link {
     status: Option<String>,
 }
 
+/// A link without a connection. The application knows of no open file, so it may close the
+/// descriptor, as a daemon does, and reuse its number.
+pub(crate) struct ParkedLink {
+    link: Link,
+    /// The device and the inode of the socket.
+    identity: (u64, u64),
+}
+
+impl ParkedLink {
+    /// Returns the link, unless it has been closed or belongs to the parent process.
+    pub(crate) fn resume(mut self) -> Option<Link> {
+        let descriptor = self.link.descriptor();
+        let is_open = os::identity(descriptor).is_ok_and(|it| it == self.identity);
+        if is_open && !self.link.is_inherited() {
+            process::lock().sockets.push(descriptor);
+            return Some(self.link);
+        }
+        let stream = self.link.socket.get_mut().stream.take();
+        if !is_open {
+            std::mem::forget(stream);
+        }
+        None
+    }
+}
+
 impl Link {
+    pub(crate) fn park(self) -> Option<ParkedLink> {
+        let descriptor = self.descriptor();
+        let identity = os::identity(descriptor).ok()?;
+        process::lock().sockets.retain(|it| *it != descriptor);
+        Some(ParkedLink {
+            link: self,
+            identity,
+        })
+    }
+
     pub(crate) fn connect(path: &Path, write_timeout: Duration) -> io::Result<Self> {
         let stream = connect(path)?;
         stream.set_write_timeout(Some(write_timeout))?;

@@ -11,6 +11,7 @@ use sqlrep_pages_wire::Marker;
 
 use crate::board::{Board, SharedCache};
 use crate::cache::Cache;
+use crate::client::{Contention, Idle};
 use crate::directory;
 
 /// The shared state of one mounted database. It outlives the connections, because many
@@ -23,6 +24,8 @@ pub(crate) struct Database {
     pub shared_cache: Option<Arc<SharedCache>>,
     /// Whether the mount is in WAL mode, if this process has failed to store that.
     pub unstored_wal_mode: Option<bool>,
+    pub contention: Contention,
+    pub idle: Vec<Idle>,
     is_in_directory: bool,
 }
 

@@ -1,5 +1,7 @@
 //! One SQLite connection's replicated database file: the meaning of its locks, reads and writes.
 
+mod gate;
+
 use sqlrep_file_format::header;
 use sqlrep_pages_wire::directory::OpenMode;
 use sqlrep_pages_wire::{BeginMode, Level, Marker, State};
@@ -10,8 +12,10 @@ use crate::error::{Error, Result};
 use crate::header::{CACHE_TEST_BYTES, CacheValidity, DEFAULT_PAGE_SIZE};
 use crate::process::Owner;
 use crate::snapshot::Snapshot;
+use crate::steps::{Kind, Statement};
 use crate::wal_mode::WalMode;
-use crate::{pragma, sleep};
+use crate::{pragma, sleep, snapshot};
+use gate::Gate;
 
 /// SQLite's locks. Readers never block the writer, so all write locks are equivalent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +30,7 @@ pub(crate) struct Session {
     is_read_only: bool,
     snapshot: Option<Snapshot>,
     validity: CacheValidity,
+    gate: Gate,
     holds_writer: bool,
     /// The statements that were running when the connection last lost its turn at the writer.
     outdated: Option<u64>,
@@ -48,6 +53,7 @@ impl Session {
     /// connection on which `PRAGMA sqlrep_status` can explain why its statements fail.
     pub(crate) fn open(marker: Marker, sqlite_version: u32, is_read_only: bool) -> Self {
         let mut client = Client::new(marker, sqlite_version);
+        client.unpark();
         let connected = client.connect(soon());
         Self::of(client, connected, sqlite_version, is_read_only)
     }
@@ -77,6 +83,7 @@ impl Session {
             client,
             snapshot: None,
             validity: CacheValidity::default(),
+            gate: Gate::default(),
             holds_writer: false,
             outdated: None,
             sleeps_in_sqlite: false,
@@ -129,22 +136,7 @@ impl Session {
 
     pub(crate) fn lock(&mut self, lock: Lock, host: &dyn ApplicationConnection) -> Result<()> {
         if self.snapshot.is_none() {
-            self.explain_vacuum_into(host);
-            // The shell's commands, such as `.dump`, read in transactions of their own, and don't
-            // all report that they failed to get a lock.
-            let is_immediate = self.client.marker.begin == BeginMode::Immediate
-                && !self.is_read_only
-                && !is_shell()
-                && host.is_in_explicit_transaction();
-            // A retry that read first would be outdated again at its next turn.
-            let is_retry = (self.outdated.take()).is_some_and(|it| it == host.running_statements());
-            match is_immediate || is_retry {
-                true => self.begin_writing(is_retry, host)?,
-                false => self.begin()?,
-            }
-            if is_immediate {
-                host.watch_for_end();
-            }
+            self.begin_for_statement(host)?;
         }
         if lock == Lock::Read {
             self.wal_mode.begin();
@@ -154,6 +146,45 @@ impl Session {
         if lock == Lock::Write && !self.holds_writer && !host.is_setting_journal_mode() {
             self.reserve(host)?;
             self.start_writing();
+        }
+        self.gate.may_restart &= lock != Lock::Write;
+        Ok(())
+    }
+
+    /// Begins a transaction, with the writer if the statement is going to need it.
+    fn begin_for_statement(&mut self, host: &dyn ApplicationConnection) -> Result<()> {
+        self.explain_vacuum_into(host);
+        // The shell's commands, such as `.dump`, read in transactions of their own, and don't all
+        // report that they failed to get a lock.
+        let is_immediate = self.client.marker.begin == BeginMode::Immediate
+            && !self.is_read_only
+            && !is_shell()
+            && host.is_in_explicit_transaction();
+        // A retry that read first would be outdated again at its next turn.
+        let is_retry = (self.outdated.take()).is_some_and(|it| it == host.running_statements());
+        // Finding the statement takes time for each prepared one, and a lease makes a read free.
+        let is_sought = is_immediate || is_retry || self.client.contention().has_queued;
+        let is_hurried = self.is_read_only || (!is_sought && self.client.has_lease());
+        let running = if is_hurried {
+            Vec::new()
+        } else {
+            host.statements()
+        };
+        let is_write = |it: &Statement| matches!(it.kind, Kind::Write | Kind::BeginImmediate);
+        let writes_here = matches!(&running[..], [only] if is_write(only)) && host.has_only_main();
+        if is_immediate || is_retry || writes_here {
+            let level = level_of_retry();
+            if is_retry {
+                self.sleeps_in_sqlite = level.is_some();
+            }
+            self.begin_writing(level, &running, host)?;
+        } else {
+            host.disarm();
+            self.begin()?;
+        }
+        self.gate.may_restart = is_hurried || running.iter().any(|it| it.kind == Kind::Write);
+        if is_immediate {
+            host.watch_for_end();
         }
         Ok(())
     }
@@ -196,6 +227,9 @@ impl Session {
     /// locks all files before it commits any, so a failure at that point rolls back all of them.
     /// The node responds from its own state, which may lag, so the commit itself can still fail.
     pub(crate) fn confirm_writer(&mut self, host: &dyn ApplicationConnection) -> Result<()> {
+        if self.is_lost() {
+            return Err(snapshot::lost());
+        }
         if !self.holds_writer || host.commit_order() != CommitOrder::AfterOtherFile {
             return Ok(());
         }
@@ -216,30 +250,23 @@ impl Session {
     }
 
     /// Obtains the writer, of which the node may have made an offer, and begins a transaction.
-    fn begin_writing(&mut self, has_offer: bool, host: &dyn ApplicationConnection) -> Result<()> {
-        let level = level_of_retry();
-        if has_offer {
-            self.sleeps_in_sqlite = level.is_some();
-        }
-        // Another file could commit rows of an undecided commit, whatever becomes of this one.
-        let begin_chained = |client: &mut Client| match host.has_only_main() {
-            true => client.begin_writing(level),
-            false => Err(Error::Outdated),
-        };
-        let mut begun = Err(Error::Outdated);
-        if has_offer {
-            begun = begin_chained(&mut self.client);
-        }
-        if matches!(begun, Err(Error::Outdated)) {
-            let reserved = self
-                .client
-                .reserve(None, Some(&|| host.call_busy_handler()));
-            reserved.inspect_err(|_| self.client.end())?;
-            self.client.end_lease();
-            begun = match begin_chained(&mut self.client) {
-                Err(Error::Outdated) => self.client.begin(level),
-                begun => begun,
-            };
+    fn begin_writing(
+        &mut self,
+        level: Option<Level>,
+        running: &[Statement],
+        host: &dyn ApplicationConnection,
+    ) -> Result<()> {
+        let may_chain = self.may_chain(running, host);
+        let handler = || host.call_busy_handler();
+        let mut begun = self.client.acquire(level, may_chain, &handler);
+        let undecided = begun.as_ref().ok().and_then(|it| it.undecided.as_ref());
+        match undecided.map(|it| self.gate.open(it.has_same_header, running, host)) {
+            Some(true) => {}
+            Some(false) => {
+                host.disarm();
+                begun = self.client.acquire(Some(Level::Local), false, &handler);
+            }
+            None => host.disarm(),
         }
         self.start_writing();
         self.enter(begun)
@@ -269,8 +296,24 @@ impl Session {
         Ok(())
     }
 
-    /// Lowers the lock to `lock`.
-    pub(crate) fn unlock(&mut self, lock: Lock) {
+    /// Lowers the lock to `lock` for SQLite.
+    pub(crate) fn unlock(&mut self, lock: Lock, host: &dyn ApplicationConnection) {
+        let ends = lock == Lock::None && self.snapshot.is_some();
+        self.end_write(host);
+        self.lower(lock);
+        if ends {
+            self.rest_gate(host);
+        }
+    }
+
+    /// Releases the writer, and fails the statement that does so if the predecessors are lost.
+    pub(crate) fn end_write(&mut self, host: &dyn ApplicationConnection) {
+        let was_undecided = self.is_undecided();
+        self.release_writer();
+        self.note_end(was_undecided, host);
+    }
+
+    fn lower(&mut self, lock: Lock) {
         if let Err(error) = self.reject_rollback_of_commit() {
             self.record_error(&error);
         }
@@ -291,7 +334,7 @@ impl Session {
         }
     }
 
-    pub(crate) fn release_writer(&mut self) {
+    fn release_writer(&mut self) {
         // SQLite would ignore an error.
         if let Err(error) = self.confirm_base() {
             self.record_error(&error);
@@ -325,7 +368,7 @@ impl Session {
         let result = action(snapshot, &mut self.client, &mut self.validity);
         if is_temporary {
             self.validity.invalidate();
-            self.unlock(Lock::None);
+            self.lower(Lock::None);
         }
         result
     }
@@ -338,7 +381,12 @@ impl Session {
     }
 
     /// Fills `buffer`, with zeros beyond the end. Returns whether the whole range exists.
-    pub(crate) fn read(&mut self, offset: u64, buffer: &mut [u8]) -> Result<bool> {
+    pub(crate) fn read(
+        &mut self,
+        offset: u64,
+        buffer: &mut [u8],
+        host: &dyn ApplicationConnection,
+    ) -> Result<bool> {
         if std::mem::take(&mut self.is_opening) && (offset, buffer.len()) == (0, 100) {
             // SQLite reads the real header again in its first transaction. A page size here is the
             // only way to choose that of an empty database, but it also disables `auto_vacuum`.
@@ -356,6 +404,9 @@ impl Session {
         }
         if let Some(base) = self.writing_base() {
             self.client.note_access(base)?;
+        }
+        if (self.snapshot.as_ref()).is_some_and(|it| it.has_undecided_page(offset, buffer.len())) {
+            self.before_undecided_read(host)?;
         }
         self.in_transaction(|snapshot, client, validity| {
             let page_size = snapshot.page_size();
@@ -441,7 +492,7 @@ impl Session {
         let order = host.commit_order();
         let mut commit_if_due = || {
             if has_super_journal || (order != CommitOrder::PhaseTwo && self.is_committing()?) {
-                self.commit()?;
+                self.commit(host)?;
                 self.is_commit_early = true;
             }
             Ok(())
@@ -454,16 +505,19 @@ impl Session {
 
     /// Runs phase two of a commit.
     pub(crate) fn finish_commit(&mut self, host: &dyn ApplicationConnection) -> Result<()> {
-        self.commit().map_err(|error| match host.commit_order() {
-            CommitOrder::PhaseTwo | CommitOrder::Unknown => error,
-            _ => partly_committed(&error),
-        })
+        self.commit(host)
+            .map_err(|error| match host.commit_order() {
+                CommitOrder::PhaseTwo | CommitOrder::Unknown => error,
+                _ => partly_committed(&error),
+            })
     }
 
     /// Commits the written pages, if there are any, and releases the writer.
-    fn commit(&mut self) -> Result<()> {
+    fn commit(&mut self, host: &dyn ApplicationConnection) -> Result<()> {
         self.is_commit_early = false;
-        let result = self.commit_pages().and_then(|()| self.confirm_base());
+        let result = (self.before_commit(host))
+            .and_then(|()| self.commit_pages())
+            .and_then(|()| self.confirm_base());
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.doubt_base();
         }
@@ -471,7 +525,7 @@ impl Session {
             self.wal_mode.enter();
         }
         // In exclusive locking mode, no unlock follows.
-        self.unlock(Lock::Read);
+        self.lower(Lock::Read);
         result
     }
 
@@ -515,6 +569,14 @@ impl Session {
              attached database"
                 .into(),
         ))
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if self.snapshot.is_none() && !self.holds_writer && !std::thread::panicking() {
+            self.client.park();
+        }
     }
 }
 

@@ -15,6 +15,8 @@ use crate::ffi::os;
 enum Instruction {
     /// End the sleep when the node responds on this socket.
     WakeOn(RawFd),
+    /// The handler has slept in that way.
+    HasWoken(RawFd),
     /// Skip one sleep, because the node keeps the writer for this thread until the given time.
     Skip(Instant),
     /// The sleep was skipped, so SQLite now restarts the same statement.
@@ -25,12 +27,13 @@ thread_local! {
     static INSTRUCTION: Cell<Option<Instruction>> = const { Cell::new(None) };
 }
 
-/// Runs `handler`, whose sleeps end as soon as `socket` is readable.
-pub(crate) fn waking_on(socket: RawFd, handler: impl FnOnce() -> bool) -> bool {
+/// Runs `handler`, whose sleeps end as soon as `socket` is readable. Returns whether it has slept
+/// through SQLite, or `None` if it gives up.
+pub(crate) fn waking_on(socket: RawFd, handler: impl FnOnce() -> bool) -> Option<bool> {
     INSTRUCTION.set(Some(Instruction::WakeOn(socket)));
-    let result = handler();
-    INSTRUCTION.set(None);
-    result
+    let continues = handler();
+    let has_woken = matches!(INSTRUCTION.take(), Some(Instruction::HasWoken(_)));
+    continues.then_some(has_woken)
 }
 
 /// Skips the sleep that precedes SQLite's retry after the node has offered the writer.
@@ -46,7 +49,8 @@ pub(crate) fn take_retry() -> bool {
 /// Performs a sleep as instructed. Returns false if the caller has to sleep normally.
 pub(crate) fn intercept(duration: Duration) -> bool {
     match INSTRUCTION.get() {
-        Some(Instruction::WakeOn(socket)) => {
+        Some(Instruction::WakeOn(socket) | Instruction::HasWoken(socket)) => {
+            INSTRUCTION.set(Some(Instruction::HasWoken(socket)));
             os::wait_until_readable(socket, Instant::now() + duration).is_ok()
         }
         Some(Instruction::Skip(end)) if Instant::now() < end => {

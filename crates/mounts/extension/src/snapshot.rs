@@ -15,6 +15,15 @@ use crate::{commit, header};
 /// otherwise displace the pages that are being read, and its COMMIT would wait for the copies.
 const CACHED_COMMIT_PAGES_MAX: usize = 32;
 
+/// Returns the error of a transaction whose predecessors may have failed.
+pub(crate) fn lost() -> Error {
+    Error::SnapshotLost(
+        "the transaction began on a chained commit that may have been lost; nothing was written, \
+         so roll it back and run it again"
+            .into(),
+    )
+}
+
 pub(crate) struct Snapshot {
     pinned: State,
     /// The state after the connection's own commits, or `None` if it is unknown.
@@ -62,6 +71,29 @@ impl Snapshot {
     /// Returns whether the transaction has read commits whose outcome it doesn't know.
     pub(crate) fn is_undecided(&self) -> bool {
         self.predecessor.is_some()
+    }
+
+    /// Returns whether those commits may have failed.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// Returns whether such a commit has written a page other than the first in this range.
+    pub(crate) fn has_undecided_page(&self, offset: u64, length: usize) -> bool {
+        let page_size = u64::from(self.pinned.page_size);
+        let numbers =
+            (offset / page_size + 1).max(2)..=(offset + length as u64).div_ceil(page_size);
+        let mut inherited = self.inherited.numbers.iter();
+        self.is_undecided() && inherited.any(|it| numbers.contains(&u64::from(*it)))
+    }
+
+    /// Like [`confirm_base`](Self::confirm_base), but keeps the writer if it can.
+    pub(crate) fn decide(&mut self, client: &mut Client) -> Result<()> {
+        // The node grants the writer only on a base that is durable.
+        if self.is_undecided() && client.reserve(self.base, None).is_ok() {
+            self.predecessor = None;
+        }
+        self.confirm_base(client)
     }
 
     /// Releases the writer, and waits for the commits that the transaction has read. Unless they
@@ -139,9 +171,7 @@ impl Snapshot {
 
     fn read_pinned(&mut self, client: &mut Client, number: u32, image: &mut [u8]) -> Result<()> {
         if self.is_lost {
-            return Err(Error::SnapshotLost(
-                "the statement has read a chained commit that may have been lost".into(),
-            ));
+            return Err(lost());
         }
         if let Some(inherited) = self
             .inherited

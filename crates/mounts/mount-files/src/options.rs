@@ -36,6 +36,7 @@ pub struct Mount {
     /// Whether a SQLite file at `path` becomes that database, unless it has data. Default: false.
     pub moves_in: bool,
     /// Whether a transaction may begin before the previous commit on this node is durable.
+    /// Default: true.
     pub chains: bool,
     /// The name of the application whose supervisor must report to this mount.
     pub application: Option<String>,
@@ -86,7 +87,7 @@ impl Mount {
             working_timeout: Duration::ZERO,
             database: None,
             moves_in: false,
-            chains: false,
+            chains: true,
             application: None,
             application_revision: 0,
         }

@@ -93,9 +93,9 @@ async fn reach(time: &Lock<Instant>) {
 }
 
 impl Claim {
-    pub(super) fn new(mounts: Arc<Mounts>, client: Arc<Client>, line: Arc<Line>) -> Self {
+    pub(super) fn new(mounts: Arc<Mounts>, client: Arc<Client>) -> Self {
         Self {
-            line,
+            line: Arc::default(),
             coming_turn: None,
             turn: Arc::default(),
             mounts,
@@ -104,6 +104,11 @@ impl Claim {
             is_exclusive: false,
             attempts: None,
         }
+    }
+
+    /// Chooses the line that the claim joins next. Without a `shared` one, it has its own.
+    pub(super) fn choose_line(&mut self, shared: Option<&Arc<Line>>) {
+        self.line = shared.cloned().unwrap_or_default();
     }
 
     /// Returns the generation of the singleton that the client belongs to.

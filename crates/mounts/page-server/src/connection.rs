@@ -1,12 +1,13 @@
 //! One connection of `libsqlrep`: handles its requests in order, and owns its pin, its claim on the
 //! writer and its written pages.
 
+mod writing;
+
 use super::boards::BoardId;
-use super::chain::{Decision, Outcome};
+use super::chain::Outcome;
 use super::claim::{Claim, Client};
-use super::commit::{Written, write_failure};
+use super::commit::Written;
 use super::frames::Frames;
-use super::hold_client::Wait;
 use super::reading::{Newest, snapshot_lost};
 use super::socket::Mount;
 use super::state::Mounts;
@@ -14,7 +15,7 @@ use super::{GRACE, stopped};
 use sqlrep_core::{ClusterId, LogIndex};
 use sqlrep_disk::SharedFile;
 use sqlrep_host::duties::Lineage;
-use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, is_undecided};
+use sqlrep_pages_wire::chain::{self, AnyRequest, AnyResponse, is_undecided};
 use sqlrep_pages_wire::hashes::{self, HashRequest};
 use sqlrep_pages_wire::opening::{OPENED, Opening};
 use sqlrep_pages_wire::work::{STATUS_LINE, Work};
@@ -29,7 +30,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 /// Maximum time until a new connection sends its first request.
 const HELLO_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -45,6 +46,8 @@ pub(super) struct Connection {
     written: Written,
     /// The last undecided commit that the open transaction has seen.
     predecessor: Option<(CommitKey, Outcome)>,
+    /// Whether the client has settled a commit, which it may send again.
+    may_resend: bool,
 }
 
 enum PinOwner {
@@ -98,14 +101,6 @@ async fn unless_stopped<T>(
 
 async fn receive<M: Message>(frames: &mut Frames) -> Result<M, Halt> {
     frames.receive().await?.ok_or(Halt::Closed)
-}
-
-/// Waits until a client gives up its request for the writer. This function is cancel safe.
-async fn wait_for_release(frames: &mut Frames) -> Result<(), Halt> {
-    match receive(frames).await? {
-        Request::Release => Ok(()),
-        _ => Err(incompatible("only Release may follow a pending Reserve")),
-    }
 }
 
 /// Sends the response to a request. Returns whether the connection stays open.
@@ -216,9 +211,8 @@ impl Connection {
         }
         let client = Arc::new(Client::new(&hello, generation, mounts.peers.node));
         let board = mount.board.filter(|_| hello.wants_slot);
-        let line = mount.line.clone().unwrap_or_default();
         let mut connection = Self {
-            claim: Claim::new(mounts.clone(), client.clone(), line),
+            claim: Claim::new(mounts.clone(), client.clone()),
             mount,
             mounts,
             client,
@@ -226,6 +220,7 @@ impl Connection {
             pin: PinOwner::Connection(None),
             written: Written::default(),
             predecessor: None,
+            may_resend: false,
         };
         if let Some(board) = board
             && let Some(slot) = connection.mounts.reader.boards.take_slot(board).await
@@ -288,8 +283,17 @@ impl Connection {
                 Ok(response.map(AnyResponse::Common))
             }
             AnyRequest::BeginWriting { level, since } => {
-                let begin = Box::pin(self.begin_writing(level, since));
-                unless_stopped(stopping, is_open, begin).await.map(Some)
+                if !self.claim.accept_offer(&self.mount.options) {
+                    return Ok(Some(Response::Outdated.into()));
+                }
+                let begin = Box::pin(self.begin(level, since));
+                Ok(Some(unless_stopped(stopping, is_open, begin).await?.into()))
+            }
+            AnyRequest::Acquire(request) => {
+                // The client's slot is active, but its transaction begins only with the writer.
+                let is_open = ready(self.claim.has_writer());
+                let acquire = Box::pin(self.acquire(frames, request));
+                unless_stopped(stopping, is_open, acquire).await.map(Some)
             }
             AnyRequest::Work(work) => {
                 match work {
@@ -335,7 +339,7 @@ impl Connection {
         stopping: &mut watch::Receiver<bool>,
         is_open: impl Future<Output = bool>,
     ) -> Result<Option<Response>, Halt> {
-        let (wait_max, has_writer) = (self.client.wait_max, self.claim.has_writer());
+        let has_writer = self.claim.has_writer();
         match request {
             Request::Hello(_) => return Err(incompatible("the connection is already open")),
             Request::End => self.set_pin(None),
@@ -362,32 +366,9 @@ impl Connection {
                 return unless_stopped(stopping, is_open, reserve).await.map(Some);
             }
             // A stopping node completes a commit, so that the client learns the outcome.
-            Request::Commit(commit) => {
-                let written = std::mem::take(&mut self.written);
-                self.check_writable()?;
-                let began = Instant::now();
-                let (mounts, claim) = (&self.mounts, &mut self.claim);
-                let committed = mounts.commit_pages(claim, (commit, written), wait_max);
-                let committed = Box::pin(committed).await;
-                if !self.claim.is_exclusive() {
-                    self.release().await;
-                }
-                let response = committed?;
-                self.mounts.node.commit_times.observe(began.elapsed());
-                return Ok(Some(response));
-            }
+            Request::Commit(commit) => return Box::pin(self.commit(commit)).await.map(Some),
             Request::Settle { key, base } => {
-                self.check_writable()?;
-                // Settling may need the writer.
-                match self.end_transaction().await.filter(|(it, _)| *it == key) {
-                    Some((_, Ok(_))) => return Ok(Some(Response::Committed(None))),
-                    Some((_, Err(failure))) if failure.kind != FailureKind::Unknown => {
-                        return Ok(Some(Response::NotCommitted));
-                    }
-                    _ => {}
-                }
-                let settled = self.mounts.settle_commit((key, base), wait_max);
-                return Ok(Some(Box::pin(settled).await?));
+                return Box::pin(self.settle(key, base)).await.map(Some);
             }
         }
         Ok(None)
@@ -455,26 +436,6 @@ impl Connection {
         ))
     }
 
-    async fn begin_writing(
-        &mut self,
-        level: Level,
-        since: Option<State>,
-    ) -> Result<AnyResponse, Halt> {
-        if !self.claim.accept_offer(&self.mount.options) {
-            return Ok(Response::Outdated.into());
-        }
-        if let Some(chain) = self.claim.chain() {
-            // The chain's commit will show that this state was the newest.
-            let newest = self.pin_newest(Level::Local).await?;
-            if let Some((undecided, outcome)) = chain.show(&newest.state) {
-                self.predecessor = Some((undecided.predecessor, outcome));
-                let pinned = self.mounts.reader.name_pin(&newest, since)?;
-                return Ok(AnyResponse::Undecided(pinned, undecided));
-            }
-        }
-        Ok(self.begin(level, since).await?.into())
-    }
-
     async fn read(&mut self, state: State, first: u32, count: u32) -> Result<Response, Halt> {
         self.check_cluster()?;
         let (mounts, wait_max) = (self.mounts.clone(), self.client.wait_max);
@@ -516,106 +477,6 @@ impl Connection {
         Ok(AnyResponse::Hashes(hashes))
     }
 
-    async fn reserve(
-        &mut self,
-        frames: &mut Frames,
-        base: Option<State>,
-        offer: bool,
-    ) -> Result<Response, Halt> {
-        self.check_writable()?;
-        if base.is_some() {
-            self.claim.finish_chain().await;
-        }
-        let mounts = self.mounts.clone();
-        let is_outdated = |newest: State| base.is_some_and(|base| !base.has_same_pages(&newest));
-        let newest = mounts.reader.newest_state();
-        let is_hopeless =
-            !offer && is_outdated(newest) && base.is_some_and(|base| base.index < newest.index);
-        let mut follows_chain = false;
-        if !is_hopeless && !self.claim.cancel_limit() {
-            let began = Instant::now();
-            let granted = self.wait_for_writer(frames).await;
-            mounts.node.lock_waits.observe(began.elapsed());
-            if !matches!(granted, Ok(true)) {
-                let released = self.release().await;
-                return granted.map(|_| released);
-            }
-            follows_chain = base.is_some() && self.claim.chain().is_some();
-        }
-        if !follows_chain && !is_outdated(mounts.reader.newest_state()) {
-            self.claim.grant(&self.mount.options);
-            return Ok(Response::Granted);
-        }
-        match offer {
-            true => self.claim.offer(),
-            false => self.claim.release().await,
-        }
-        Ok(Response::Outdated)
-    }
-
-    async fn exclude(&mut self, frames: &mut Frames, base: State) -> Result<Response, Halt> {
-        self.check_writable()?;
-        self.written = Written::default();
-        self.claim.make_exclusive()?;
-        let granted = self.wait_for_writer(frames).await;
-        if !matches!(granted, Ok(true)) {
-            let released = self.release().await;
-            return granted.map(|_| released);
-        }
-        if !base.has_same_pages(&self.mounts.reader.newest_state()) {
-            self.claim.release().await;
-            return Ok(Response::Outdated);
-        }
-        self.claim.keep_exclusively();
-        Ok(Response::Granted)
-    }
-
-    /// Waits until the connection has the writer, and this node has the writer's base. Returns
-    /// `false` if the client gives up first.
-    async fn wait_for_writer(&mut self, frames: &mut Frames) -> Result<bool, Halt> {
-        let (wait_max, mut is_queued) = (self.client.wait_max, false);
-        let (index, checksum) = loop {
-            let turn = tokio::select! {
-                biased;
-                turn = self.claim.wait(Instant::now() + wait_max) => turn,
-                released = wait_for_release(frames) => return released.map(|()| false),
-            };
-            match turn.map_err(|error| write_failure(&error))? {
-                Wait::Granted { index, checksum } => break (index, checksum),
-                Wait::Passed => return Ok(true),
-                Wait::Queued if is_queued => {}
-                Wait::Queued => {
-                    is_queued = true;
-                    let sent = frames.send(&Response::Queued).await;
-                    sent.map_err(|_| Halt::Closed)?;
-                }
-            }
-        };
-        // The hold isn't renewed in the meantime, so a node that lags far behind loses the writer.
-        if self.mounts.reader.newest_state().checksum != checksum {
-            tokio::select! {
-                biased;
-                applied = self.mounts.reader.wait_for_index(index, wait_max) => applied?,
-                released = wait_for_release(frames) => return released.map(|()| false),
-            }
-        }
-        Ok(true)
-    }
-
-    async fn release(&mut self) -> Response {
-        self.end_transaction().await;
-        Response::Released
-    }
-
-    /// Releases the writer, and waits for the commits that the transaction has seen. Returns the
-    /// key of the last one, and what became of it.
-    async fn end_transaction(&mut self) -> Option<(CommitKey, Decision)> {
-        self.written = Written::default();
-        self.claim.release().await;
-        let (key, outcome) = self.predecessor.take()?;
-        Some((key, outcome.decision().await))
-    }
-
     fn status(&self, has_direct_reads: bool) -> Response {
         let status = self.mounts.peers.member.status();
         let leader = status.leader.map(|leader| leader.name().to_string());
@@ -639,7 +500,7 @@ impl Connection {
         if has_direct_reads {
             lines.extend([hashes::STATUS_LINE, "\n"]);
         }
-        lines.extend([exclusive::STATUS_LINE, "\n"]);
+        lines.extend([exclusive::STATUS_LINE, "\n", chain::STATUS_LINE, "\n"]);
         Response::Status(format!("{lines}{STATUS_LINE}\n"))
     }
 }

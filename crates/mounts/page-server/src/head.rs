@@ -4,15 +4,20 @@ use super::holds::PendingCommit;
 use super::state::Mounts;
 use bytes::Bytes;
 use sqlrep_engine::inline::Inline;
+use sqlrep_file_format::header::{PAGE_COUNT, VERSION_VALID_FOR};
 use sqlrep_pages_wire::chain::Undecided;
 use sqlrep_pages_wire::{CommitKey, IMAGE_BYTES_MAX, Pages, State};
 use sqlrep_store::{PageCount, PageNumber, Pin, PinKind, page_hash};
 use sqlrep_wal_sm::{PageChunk, is_routine_header};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Size of a chain's commits at which no further transaction begins. They are sent in one call.
 const CHAIN_BYTES_MAX: usize = 1 << 20;
+
+/// The fields of the header between the two copies of the change counter.
+const READABLE_FIELDS: Range<usize> = PAGE_COUNT..VERSION_VALID_FOR;
 
 pub(super) struct Head {
     /// The durable state on which the chain began.
@@ -23,6 +28,8 @@ pub(super) struct Head {
     pages: BTreeMap<u32, (Bytes, u64)>,
     chain_bytes: usize,
     last: CommitKey,
+    /// Whether no commit has changed a field of the header that a query can read.
+    has_same_header: bool,
 }
 
 impl Head {
@@ -36,6 +43,7 @@ impl Head {
             pages: BTreeMap::new(),
             chain_bytes: 0,
             last: CommitKey(commit.terms.header.key),
+            has_same_header: true,
         };
         let head = (durable.size.0 > 0).then(|| durable.after(commit, mounts))?;
         head.filter(Self::has_room)
@@ -53,8 +61,9 @@ impl Head {
         let PageChunk { numbers, images } = commit.pages.chunk(0).ok()?;
         let page_bytes = self.pin.page_size().bytes() as usize;
         let size = PageCount(commit.terms.header.size);
+        let header = self.first_page()?;
         let is_routine = numbers.first() == Some(&1)
-            && is_routine_header(&self.first_page()?, &images[..page_bytes], size)
+            && is_routine_header(&header, &images[..page_bytes], size)
             && (mounts.storage.store().exceeded_limit(self.size, size)).is_none()
             && commit.terms.is_admitted(&mounts.storage.settings.get());
         // The checksum below holds only if the database keeps its pages, and all new ones are here.
@@ -62,6 +71,7 @@ impl Head {
         if !is_routine || size.0 < self.size.0 || !added.eq(self.size.0 + 1..=size.0) {
             return None;
         }
+        self.has_same_header &= header[READABLE_FIELDS] == images[READABLE_FIELDS];
         self.chain_bytes += images.len();
         for (number, image) in numbers.into_iter().zip(images.chunks(page_bytes)) {
             let page = PageNumber::new(number)?;
@@ -111,6 +121,7 @@ impl Head {
         Some(Undecided {
             state,
             predecessor: self.last,
+            has_same_header: self.has_same_header,
             pages,
         })
     }

@@ -72,6 +72,7 @@ mod listing;
 mod placement;
 mod reading;
 mod reclaims;
+mod resends;
 mod reuse;
 mod roster;
 mod sending;

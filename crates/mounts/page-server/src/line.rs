@@ -1,5 +1,5 @@
-//! The clients that take turns at one position in the leader's queue. With chained commits, all
-//! clients of a socket are in one line. Otherwise each has a line to itself.
+//! The clients that take turns at one position in the leader's queue. The clients of a socket that
+//! accept undecided commits are in one line. Any other has a line to itself.
 //!
 //! Invariant: the writer is passed from client to client for at most [`PASSING_TIME`]. The next
 //! client then joins the end of the leader's queue, so other nodes and HTTP clients get their turn.

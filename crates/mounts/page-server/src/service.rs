@@ -86,6 +86,7 @@ impl PageService {
             mounts.reader.share_pages(memory.clone());
         }
         if mounts.node.mark_mounted() {
+            mounts.node.resends.expect();
             reclaims::allow(member.clone(), node_stop.subscribe());
         }
         Ok(Self(Arc::new(Mount {

@@ -28,6 +28,7 @@ pub struct PageServiceOptions {
     /// Whether linearizable reads use a read lease.
     pub leases: bool,
     /// Whether a transaction may begin before the previous commit on this node is durable.
+    /// Default: true.
     pub chains: bool,
     /// The memory that clients map as their shared cache. All sockets of a node must use the same.
     pub cache: Option<Arc<dyn CacheMemory>>,
@@ -44,7 +45,7 @@ impl Default for PageServiceOptions {
             connections_max: 4096,
             board: None,
             leases: false,
-            chains: false,
+            chains: true,
             cache: None,
             record: None,
         }
@@ -56,7 +57,7 @@ pub(super) struct Mount {
     pub(super) mounts: Arc<Mounts>,
     pub(super) options: PageServiceOptions,
     pub(super) board: Option<BoardId>,
-    /// The writers, if their commits are chained.
+    /// The writers that accept undecided commits, unless chains are off.
     pub(super) line: Option<Arc<Line>>,
     pub(super) connections: Semaphore,
     pub(super) stopping: Weak<watch::Sender<bool>>,

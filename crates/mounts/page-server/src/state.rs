@@ -8,6 +8,7 @@ use super::leases::Leases;
 use super::listing::Listing;
 use super::placement::Placement;
 use super::reading::PageReader;
+use super::resends::Resends;
 use super::supervisors::Supervisors;
 use super::unreplicated::Unreplicated;
 use super::workers::PageWorkers;
@@ -42,6 +43,7 @@ pub struct NodeMounts {
     pub supervisors: Supervisors,
     pub unreplicated: Unreplicated,
     pub listing: Listing,
+    pub(super) resends: Resends,
     /// The databases that are mounted. All sockets of a database must see the same commits.
     databases: Lock<Vec<Weak<Mounts>>>,
     /// The boards of the databases that are mounted with leases.
@@ -84,6 +86,7 @@ impl NodeMounts {
             placement: Placement::new(peers.clone(), storage.settings.clone()),
             unreplicated: Unreplicated::default(),
             listing: Listing::default(),
+            resends: Resends::default(),
             gate,
             disk,
             holds: HoldService::new(workers.clone(), storage.settings.clone(), fence),

@@ -1,31 +1,54 @@
-//! The messages with which a transaction builds on commits that aren't durable yet. Every node that
-//! accepts [`Opening::Hello`](crate::opening::Opening::Hello) knows them.
+//! The messages with which a transaction that is known to write begins, possibly on commits that
+//! aren't durable yet.
 //!
 //! ```text
-//! Reserve ─► [Queued] Outdated or Granted, BeginWriting ─► Undecided, Write…, Commit ─► Committed
-//!                                                                     or Settle ─► Committed
+//! Acquire ─► [Queued] Pinned or Undecided, Write…, Commit ─► Committed
+//!                                               or Settle ─► Committed
 //! ```
 //!
 //! A transaction that ends without a commit settles its predecessor's key instead of sending
 //! [`Request::Release`]. That frees the writer too, and tells it whether the rows that it has read
-//! exist.
+//! exist. To learn that and keep the writer, it sends [`Request::Reserve`] with the undecided base.
 
 use crate::{CommitKey, Level, Pages, Pinned, Request, Response, State};
+
+/// The line of [`Response::Status`] with which a node announces [`Acquire`]. A node of release
+/// 0.1.7 closes the connection at that request.
+pub const STATUS_LINE: &str = "acquisitions: accepted";
+
+/// A request to wait for the writer, and to pin the state on which the transaction writes.
+///
+/// It queues like [`Request::Reserve`], and keeps a writer that the connection has or is offered.
+/// The final response is [`Response::Pinned`], unless a field says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Acquire {
+    /// The consistency level of the pinned state, which can't be reused.
+    pub level: Level,
+    /// The state of the client's page cache.
+    pub since: Option<State>,
+    /// Whether the response may be [`AnyResponse::Undecided`]. The client must then hold back every
+    /// result that depends on those commits.
+    pub may_chain: bool,
+    /// Whether the client wakes up at the response. Any other gets [`Response::Granted`] in place
+    /// of undecided pages after a wait, and repeats the request, so that no commit waits for it.
+    pub is_prompt: bool,
+}
 
 /// Any message from the client after its greeting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AnyRequest {
     /// A request that all releases know.
     Common(Request),
-    /// Like [`Request::Begin`], for a connection that has the writer. It accepts an offer, and the
-    /// response may be [`AnyResponse::Undecided`]. If the connection doesn't have the writer, the
-    /// response is [`Response::Outdated`].
+    /// What the library of release 0.1.7 sends in place of [`Request::Begin`] once it has been
+    /// given the writer. Without the writer, the response is [`Response::Outdated`].
     BeginWriting {
-        /// The consistency level, unless the response is undecided.
+        /// The consistency level.
         level: Level,
         /// The state of the client's page cache.
         since: Option<State>,
     },
+    /// The start of a write, for a node that has announced it.
+    Acquire(Acquire),
     /// A report, for a node that has announced that it accepts them.
     Work(crate::work::Work),
     /// A request for the hashes of pages, for a node that has announced direct reads.
@@ -53,6 +76,8 @@ pub struct Undecided {
     pub state: State,
     /// The key of the last of those commits.
     pub predecessor: CommitKey,
+    /// Whether page 1 differs from the pinned one only in the fields that every commit sets.
+    pub has_same_header: bool,
     /// Every page that those commits have written.
     pub pages: Pages,
 }
@@ -79,6 +104,13 @@ mod tests {
     fn encodings_are_stable() {
         let (level, since) = (Level::Local, None);
         check(&AnyRequest::BeginWriting { level, since }, &[17, 1, 0]);
+        let acquire = Acquire {
+            level,
+            since,
+            may_chain: true,
+            is_prompt: false,
+        };
+        check(&AnyRequest::Acquire(acquire), &[27, 1, 0, 1, 0]);
         check(&AnyRequest::Common(Request::Release), &[6]);
         check(&AnyResponse::Common(Response::Released), &[135]);
         let state = State {
@@ -94,12 +126,13 @@ mod tests {
         let undecided = Undecided {
             state,
             predecessor: CommitKey([7; 16]),
+            has_same_header: false,
             pages: Pages::default(),
         };
         let state = [&[0; 37][..], &[2, 0, 0]].concat();
         check(
             &AnyResponse::Undecided(pinned, undecided),
-            &[&[142][..], &state, &[0; 17], &state, &[7; 16], &[0; 8]].concat(),
+            &[&[146][..], &state, &[0; 17], &state, &[7; 16], &[0; 9]].concat(),
         );
     }
 }

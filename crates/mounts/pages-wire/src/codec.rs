@@ -15,7 +15,7 @@
 use std::io::{self, Read};
 use std::net::SocketAddr;
 
-use crate::chain::{AnyRequest, AnyResponse, Undecided};
+use crate::chain::{Acquire, AnyRequest, AnyResponse, Undecided};
 use crate::directory::{self, OpenMode};
 use crate::hashes::{BLOCK_PAGES, HashRequest};
 use crate::opening::{Application, Opening, Troubles};
@@ -296,7 +296,8 @@ record! { Commit { key, base, size, written, digest } }
 record! { Failure { kind, message } }
 record! { Watch { address, age_ms, waits, seen, has_seen_address } }
 record! { Incumbent { generation, node, address } }
-record! { Undecided { state, predecessor, pages } }
+record! { Acquire { level, since, may_chain, is_prompt } }
+record! { Undecided { state, predecessor, has_same_header, pages } }
 
 /// Appends a frame with the given tag and fields.
 macro_rules! frame {
@@ -448,6 +449,7 @@ impl Message for AnyRequest {
             Self::Work(Work::Uploads(bytes)) => frame!(out, 19, bytes),
             Self::Hashes(request) => frame!(out, 23, request),
             Self::Exclude(base) => frame!(out, 24, base),
+            Self::Acquire(request) => frame!(out, 27, request),
         }
     }
 
@@ -462,6 +464,7 @@ impl Message for AnyRequest {
             19 => Self::Work(Work::Uploads(Field::take(input)?)),
             23 => Self::Hashes(Field::take(input)?),
             24 => Self::Exclude(Field::take(input)?),
+            27 => Self::Acquire(Field::take(input)?),
             _ => return Request::decode(body).map(Self::Common),
         };
         check(input.is_empty(), "the request has trailing bytes").map(|()| request)
@@ -472,7 +475,7 @@ impl Message for AnyResponse {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Common(response) => response.encode(out),
-            Self::Undecided(pinned, undecided) => frame!(out, 142, pinned, undecided),
+            Self::Undecided(pinned, undecided) => frame!(out, 146, pinned, undecided),
             Self::Hashes(hashes) => frame!(out, 145, hashes),
         }
     }
@@ -480,7 +483,7 @@ impl Message for AnyResponse {
     fn decode(body: &[u8]) -> Result<Self, WireError> {
         let input = &mut &*body;
         let response = match u8::take(input)? {
-            142 => Self::Undecided(Field::take(input)?, Field::take(input)?),
+            146 => Self::Undecided(Field::take(input)?, Field::take(input)?),
             145 => Self::Hashes(Field::take(input)?),
             _ => return Response::decode(body).map(Self::Common),
         };

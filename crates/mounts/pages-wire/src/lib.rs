@@ -9,7 +9,8 @@
 //! ```text
 //! open     Hello ─► Welcome
 //! read     Begin ─► Pinned, (Read ─► Pages)…, End
-//! write    Begin ─► Pinned, Reserve ─► [Queued] Granted, Write…, Commit ─► Committed, End
+//! write    Acquire ─► [Queued] Pinned, Write…, Commit ─► Committed, End
+//! or       Begin ─► Pinned, Reserve ─► [Queued] Granted, Write…, Commit ─► Committed, End
 //! rollback Begin ─► Pinned, Reserve ─► [Queued] Granted, Release ─► Released, End
 //! ```
 //!

@@ -136,7 +136,7 @@ pub const METRICS: &[(&str, &str)] = &[
     ("auto_*_successes_total", "Completed runs of a background task"),
     ("queue_waiting_requests", "Queued write requests that this node has accepted but not yet executed"),
     ("queue_failures_total", "Queued statements and requests that failed; the node logs their errors"),
-    ("mount_chained_commits_total", "Commits with --mount-commits=chained that began before the previous commit was durable"),
+    ("mount_chained_commits_total", "Commits that began before the previous commit was durable"),
     ("mount_commit_seconds", "Latency of the successful commits through this node's mounts"),
     ("mount_lock_wait_seconds", "Time for which transactions on this node's mounts waited for the write lock, including those that gave up"),
     ("mount_check_failing", "1 while a mount has lost a file or its database, or its marker belongs to another cluster; /status shows the cause"),

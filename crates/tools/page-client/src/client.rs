@@ -1,7 +1,7 @@
 //! The messages of a connection, one step at a time.
 
 use crate::{Change, Image};
-use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse};
+use sqlrep_pages_wire::chain::{Acquire, AnyRequest, AnyResponse};
 use sqlrep_pages_wire::hashes::HashRequest;
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::singleton::{self, Reply};
@@ -59,6 +59,8 @@ pub struct Client<S> {
     pub state: State,
     /// The client's copy of the database.
     pub image: Image,
+    /// What the node has said about the header of the last undecided state.
+    pub has_same_header: bool,
 }
 
 async fn send(
@@ -116,6 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             Response::Welcome(welcome) => Ok(Self {
                 stream,
                 state: State::default(),
+                has_same_header: true,
                 image: Image {
                     page_bytes: welcome.page_size as usize,
                     bytes: Vec::new(),
@@ -240,23 +243,42 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Waits for the writer, and begins after the commits that precede it, even if they are
     /// undecided. Returns the key of the last such commit.
     pub async fn begin_chained(&mut self) -> Result<Option<CommitKey>, ClientError> {
-        self.reserve(None, true).await?;
+        self.request_writer(Level::Linearizable, true).await?;
         self.accept_writer().await
     }
 
-    /// Like [`begin_chained`](Self::begin_chained), for a connection that was given the writer.
+    /// Sends the request of [`begin_chained`](Self::begin_chained).
+    pub async fn request_writer(
+        &mut self,
+        level: Level,
+        is_prompt: bool,
+    ) -> Result<(), ClientError> {
+        let request = Acquire {
+            level,
+            since: self.since(),
+            may_chain: true,
+            is_prompt,
+        };
+        Ok(send(&mut self.stream, &AnyRequest::Acquire(request)).await?)
+    }
+
+    /// Waits for the rest of the responses to [`request_writer`](Self::request_writer).
     pub async fn accept_writer(&mut self) -> Result<Option<CommitKey>, ClientError> {
-        let (level, since) = (Level::Linearizable, self.since());
-        send(&mut self.stream, &AnyRequest::BeginWriting { level, since }).await?;
-        let undecided = match read(&mut self.stream).await? {
+        let response = loop {
+            match read(&mut self.stream).await? {
+                AnyResponse::Common(Response::Queued) => {}
+                AnyResponse::Common(Response::Granted) => {
+                    self.request_writer(Level::Local, false).await?;
+                }
+                other => break other,
+            }
+        };
+        let undecided = match response {
             AnyResponse::Undecided(pinned, undecided) => {
                 self.update(pinned).await.map(|_| undecided)?
             }
             AnyResponse::Common(Response::Pinned(pinned)) => {
                 return self.update(pinned).await.map(|_| None);
-            }
-            AnyResponse::Common(Response::Outdated) => {
-                return self.begin(level).await.map(|_| None);
             }
             AnyResponse::Common(Response::Failed(failure)) => {
                 return Err(ClientError::Failed(failure));
@@ -266,7 +288,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let bytes = undecided.state.pages as usize * self.image.page_bytes;
         self.image.bytes.resize(bytes, 0);
         self.image.overwrite(undecided.pages.iter());
-        self.state = undecided.state;
+        (self.state, self.has_same_header) = (undecided.state, undecided.has_same_header);
         match self.image.checksum() == self.state.checksum {
             true => Ok(Some(undecided.predecessor)),
             false => Err(ClientError::Violation(format!(

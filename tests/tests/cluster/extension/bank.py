@@ -1,5 +1,6 @@
 """Transfers money in four threads until standard input ends, and then prints what is certain."""
 
+import contextlib
 import itertools
 import json
 import sqlite3
@@ -14,7 +15,9 @@ done, absent, errors = [], [], []
 
 def transfer(db, id):
     db.execute("BEGIN IMMEDIATE")
-    assert db.execute("SELECT sum(balance) FROM accounts").fetchall() == [(0,)]
+    # This query waits for the earlier commits, and so ends their chain.
+    if id % 5 == 0:
+        assert db.execute("SELECT sum(balance) FROM accounts").fetchall() == [(0,)]
     db.execute("UPDATE accounts SET balance = balance - 1 WHERE id = ? % 50", [id])
     db.execute("UPDATE accounts SET balance = balance + 1 WHERE id = 50")
     db.execute("INSERT INTO ledger VALUES (?)", [id])
@@ -32,7 +35,10 @@ def work():
             errors.append(f"{error.sqlite_errorname}: {status}")
             if error.sqlite_errorcode != sqlite3.SQLITE_IOERR_FSYNC:
                 absent.append(id)
-            db.rollback()
+            # After a loss, it reports an error too.
+            with contextlib.suppress(sqlite3.OperationalError):
+                db.rollback()
+            assert not db.in_transaction
         try:
             # A row that a reader has seen is never lost.
             newest = db.execute("SELECT id FROM ledger ORDER BY rowid DESC LIMIT 1")

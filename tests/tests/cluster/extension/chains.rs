@@ -1,4 +1,4 @@
-//! Rule 51: Python's threads transfer money with `--mount-commits=chained` while nodes fail.
+//! Rule 51: Python's threads transfer money in chains while nodes fail.
 
 use super::application::Library;
 use super::history::transfer_leadership;
@@ -13,8 +13,6 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
-
-pub(super) const CHAINED: &str = "--mount-commits=chained";
 
 /// The processes of an application. They end when their standard input is closed.
 #[derive(Default)]
@@ -73,7 +71,7 @@ pub(super) const CHAINED_COMMITS: &str = "mount_chained_commits_total";
 
 #[test]
 fn a_transfer_a_rolling_restart_and_the_death_of_a_remote_leader_cause_no_error() {
-    let (mut cluster, library) = (Mounted::start(&[CHAINED, LEASE]), Library::new());
+    let (mut cluster, library) = (Mounted::start(&[LEASE]), Library::new());
     let mut bank = Bank::create(&cluster);
     (0..2).for_each(|_| bank.start(&library, &cluster.marker(0)));
     for node in [1, 2, 0] {
@@ -97,8 +95,7 @@ fn every_outcome_is_true_after_kills_and_partitions() {
     let relays = [0, 1, 2].map(|at| start_relay(cluster.nodes[at].raft.clone(), cuts[at].clone()));
     let markers = [0, 1, 2].map(|at| cluster.nodes[at].directory.with_extension("db"));
     let spawn = |cluster: &mut Cluster, at: usize| {
-        let mut flags =
-            Vec::from(["--mode=page", "--bootstrap-expect=3", CHAINED, LEASE].map(String::from));
+        let mut flags = Vec::from(["--mode=page", "--bootstrap-expect=3", LEASE].map(String::from));
         flags.push(format!("--join={}", relays.join(",")));
         flags.push(format!("--raft-adv-addr={}", relays[at]));
         flags.push(format!("--mount={}", markers[at].display()));

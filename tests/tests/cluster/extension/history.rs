@@ -75,7 +75,7 @@ fn applications_with_leases_and_http_clients_are_linearizable_together() {
 
 #[test]
 fn applications_with_chained_commits_and_http_clients_are_linearizable_together() {
-    check_history(&["--mount-reads=lease", "--mount-commits=chained"], 4);
+    check_history(&["--mount-reads=lease"], 4);
 }
 
 fn check_history(flags: &[&str], clients_per_node: usize) {

@@ -2,8 +2,9 @@
 //! library comes from. The nodes ask for read leases and chained commits.
 
 use super::application::{Application, Library};
-use super::chains::{Bank, CHAINED, CHAINED_COMMITS, wait_for_commits};
+use super::chains::{Bank, CHAINED_COMMITS, wait_for_commits};
 use super::directory::{READ, directory, wait_for_files};
+use super::mounted::metric;
 use crate::compatibility::upgrade::{make_leader, released_program};
 use crate::harness::cluster::Cluster;
 use crate::harness::command::{binary, run};
@@ -27,7 +28,7 @@ fn released_library() -> Library {
 /// databases, the node also mounts a directory.
 fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBuf {
     let mut flags = cluster.bootstrap_flags();
-    flags.extend(["--mount-reads=lease", CHAINED].map(str::to_owned));
+    flags.extend(["--mount-reads=lease", "--mount-commits=chained"].map(str::to_owned));
     if flags.iter().any(|flag| flag == "--databases") {
         let directory = directory(cluster, at);
         std::fs::create_dir_all(&directory).unwrap();
@@ -187,7 +188,7 @@ signal.pause()";
 
 #[test]
 #[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
-fn commits_of_both_libraries_are_chained_under_a_leader_of_either_release() {
+fn only_the_current_library_chains_and_does_so_under_a_leader_of_either_release() {
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, released_program()));
     cluster.wait_until_ready();
@@ -199,7 +200,14 @@ fn commits_of_both_libraries_are_chained_under_a_leader_of_either_release() {
     let mut bank = Bank::create(&cluster);
     let libraries = [released_library(), Library::new()];
     until("the marker exists", || markers[0].exists().then_some(()));
-    libraries.iter().for_each(|it| bank.start(it, &markers[0]));
+    bank.start(&libraries[0], &markers[0]);
+    // The last release's node offers undecided pages, but not through a request that has a gate.
+    bank.start(&libraries[1], &markers[2]);
+    wait_for_commits(&cluster, &[0, 2], "mount_commits_total");
+    for at in [0, 2] {
+        assert_eq!(metric(&cluster.nodes[at], CHAINED_COMMITS), 0);
+    }
+    bank.start(&libraries[1], &markers[0]);
     for leader in [1, 2, 0] {
         make_leader(&mut cluster, leader);
         wait_for_commits(&cluster, &[0], CHAINED_COMMITS);

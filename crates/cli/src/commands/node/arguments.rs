@@ -134,7 +134,7 @@ pub(crate) struct NodeArguments {
     pub(crate) mount_begin: Option<Begin>,
 
     /// Whether concurrent transactions on this node's mounts are replicated together. Default:
-    /// separate
+    /// chained
     #[arg(long, env = "SQLREP_MOUNT_COMMITS", value_name = "HOW", help_heading = MOUNTS)]
     pub(crate) mount_commits: Option<Commits>,
 

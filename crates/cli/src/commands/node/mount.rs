@@ -66,7 +66,7 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
             mount.reads = MountReads::Local;
         }
         mount.leases = arguments.mount_reads == Some(Reads::Lease);
-        mount.chains = arguments.mount_commits == Some(Commits::Chained);
+        mount.chains = arguments.mount_commits != Some(Commits::Separate);
         if arguments.mount_begin == Some(Begin::Immediate) && !read_only {
             mount.begin = BeginMode::Immediate;
         }

@@ -36,7 +36,7 @@ pub(crate) enum Begin {
 pub(crate) enum Commits {
     /// A writer begins once the previous commit is durable
     Separate,
-    /// A writer begins at once, and can see a commit that is lost with its node
+    /// A writer begins at once, and waits only with results that depend on that commit
     Chained,
 }
 

@@ -4,7 +4,9 @@
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::path::Path;
 
-use super::types::{self, Db, Pointer, ProfileCallback, RowCallback, Text, Vfs};
+use super::types::{
+    self, Db, Pointer, ProfileCallback, RowCallback, SetProgressHandler, Text, Vfs,
+};
 use crate::error::{Error, Result};
 use crate::warnings;
 
@@ -32,6 +34,18 @@ pub(super) struct Api {
     pub sql: unsafe extern "C" fn(Pointer) -> Text,
     pub stmt_busy: unsafe extern "C" fn(Pointer) -> c_int,
     pub data_count: unsafe extern "C" fn(Pointer) -> c_int,
+    pub stmt_readonly: unsafe extern "C" fn(Pointer) -> c_int,
+    pub changes: unsafe extern "C" fn(*mut Db) -> c_int,
+    pub open: unsafe extern "C" fn(Text, *mut *mut Db, c_int, Text) -> c_int,
+    pub close: unsafe extern "C" fn(*mut Db) -> c_int,
+    pub prepare: unsafe extern "C" fn(*mut Db, Text, c_int, *mut Pointer, *mut Text) -> c_int,
+    pub step: unsafe extern "C" fn(Pointer) -> c_int,
+    pub reset: unsafe extern "C" fn(Pointer) -> c_int,
+    pub finalize: unsafe extern "C" fn(Pointer) -> c_int,
+    pub errmsg: unsafe extern "C" fn(*mut Db) -> Text,
+    pub msize: unsafe extern "C" fn(Pointer) -> u64,
+    /// It is absent if SQLite was built without it.
+    pub progress_handler: Option<SetProgressHandler>,
     pub db_name: Option<unsafe extern "C" fn(*mut Db, c_int) -> Text>,
     /// It is absent if SQLite was built without its deprecated functions.
     pub profile: Option<unsafe extern "C" fn(*mut Db, Option<ProfileCallback>, Pointer) -> Pointer>,
@@ -90,6 +104,20 @@ impl Api {
             sql: function!(c"sqlite3_sql", 153),
             stmt_busy: function!(c"sqlite3_stmt_busy", 184),
             data_count: function!(c"sqlite3_data_count", 48),
+            stmt_readonly: function!(c"sqlite3_stmt_readonly", 185),
+            changes: function!(c"sqlite3_changes", 15),
+            open: function!(c"sqlite3_open_v2", 135),
+            close: function!(c"sqlite3_close", 16),
+            prepare: function!(c"sqlite3_prepare_v2", 116),
+            step: function!(c"sqlite3_step", 94),
+            reset: function!(c"sqlite3_reset", 77),
+            finalize: function!(c"sqlite3_finalize", 57),
+            errmsg: function!(c"sqlite3_errmsg", 53),
+            msize: function!(c"sqlite3_msize", 198),
+            progress_handler: match find(c"sqlite3_progress_handler", 75).is_null() {
+                true => None,
+                false => Some(function!(c"sqlite3_progress_handler", 75)),
+            },
             db_name: match version {
                 DB_NAME_VERSION.. => Some(function!(c"sqlite3_db_name", 264)),
                 _ => None,

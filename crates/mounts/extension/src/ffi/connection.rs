@@ -5,8 +5,10 @@ use std::ffi::{CStr, CString, c_int};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::ptr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::api::Api;
+use super::progress::Progress;
 use super::types::{self, Db, File, IoMethods, Pointer, Text};
 use super::{file, transaction_end};
 use crate::application::{ApplicationConnection, CommitOrder};
@@ -26,21 +28,25 @@ pub(super) struct BusyHandler {
     argument: Pointer,
 }
 
-struct Running<'a> {
+pub(super) struct Running<'a> {
+    pub address: Pointer,
     /// The statement's text, which is empty if SQLite hasn't kept it.
-    sql: &'a CStr,
+    pub sql: &'a CStr,
     /// Whether the statement has returned a row, and waits for the application's next step.
-    has_row: bool,
+    pub has_row: bool,
 }
 
 pub(super) struct Connection {
-    api: &'static Api,
+    pub api: &'static Api,
     /// SQLite's own pointer to the file's name, which identifies the file in its connection.
     name: Text,
     pub path: PathBuf,
     /// Where SQLite stores the connection that currently uses the file.
-    pub db: Cell<*const *mut Db>,
+    db: Cell<*const *mut Db>,
+    /// Whether a further connection has joined this one's cache, possibly on another thread.
+    is_shared: AtomicBool,
     pub busy_handler: Cell<Option<BusyHandler>>,
+    pub progress: Progress,
 }
 
 impl Connection {
@@ -50,11 +56,21 @@ impl Connection {
             name,
             path: path.to_owned(),
             db: Cell::new(ptr::null()),
+            is_shared: AtomicBool::new(false),
             busy_handler: Cell::new(None),
+            progress: Progress::new(),
         }
     }
 
-    fn db(&self) -> Option<*mut Db> {
+    /// Records where SQLite stores the connection. It says so for each one that opens the file.
+    pub(super) fn attach(&self, db: *const *mut Db) {
+        match self.db.get().is_null() {
+            true => self.db.set(db),
+            false => self.is_shared.store(true, Relaxed),
+        }
+    }
+
+    pub(super) fn db(&self) -> Option<*mut Db> {
         // SAFETY: The pointer is null, or points into the b-tree that owns this file.
         unsafe { self.db.get().as_ref() }.copied()
     }
@@ -65,7 +81,7 @@ impl Connection {
     }
 
     /// Returns the statements that have been started, and have neither finished nor been reset.
-    fn running(&self, db: *mut Db) -> impl Iterator<Item = Running<'_>> {
+    pub(super) fn running(&self, db: *mut Db) -> impl Iterator<Item = Running<'_>> {
         // SAFETY: The connection is open, and the statement is null or belongs to it.
         let next = move |statement: &Pointer| Some(unsafe { (self.api.next_stmt)(db, *statement) });
         std::iter::successors(next(&ptr::null_mut()), next)
@@ -77,6 +93,7 @@ impl Connection {
                 let sql = unsafe { (self.api.sql)(statement) };
                 let sql = if sql.is_null() { c"".as_ptr() } else { sql };
                 Running {
+                    address: statement,
                     // SAFETY: The text is a C string, which lasts while its statement runs.
                     sql: unsafe { CStr::from_ptr(sql) },
                     // SAFETY: The statement is valid.
@@ -263,7 +280,10 @@ impl ApplicationConnection for Connection {
 
     fn has_only_main(&self) -> bool {
         // The second name is always `temp`, unless SQLite is too old to list any.
-        self.db().is_some_and(|db| self.schemas(db).count() == 2)
+        let is_alone = |db| self.schemas(db).count() == 2;
+        // SAFETY: The connection is open. The name is null until SQLite opens that database.
+        let lacks_temp = |db| unsafe { (self.api.db_filename)(db, c"temp".as_ptr()) }.is_null();
+        !self.is_shared.load(Relaxed) && self.db().is_some_and(|db| is_alone(db) && lacks_temp(db))
     }
 
     fn knows_schema(&self) -> bool {

@@ -10,6 +10,7 @@ use sqlrep_pages_wire::Level;
 use super::api::Api;
 use super::connection::{BusyHandler, Connection};
 use super::file::Methods;
+use super::progress::{FCNTL_PROGRESS, FCNTL_YIELD, Handler};
 use super::transaction_end::FCNTL_TRANSACTION_END;
 use super::types::{self, Text};
 use crate::application::ApplicationConnection;
@@ -148,7 +149,9 @@ impl Database {
 
 impl Methods for Database {
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<bool, c_int> {
-        self.with_session(types::IOERR_READ, |session| session.read(offset, buffer))
+        self.with_session(types::IOERR_READ, |session| {
+            session.read(offset, buffer, &self.connection)
+        })
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), c_int> {
@@ -189,7 +192,7 @@ impl Methods for Database {
             self.pragmas.on_unlock(&self.connection);
         }
         self.with_session(types::IOERR_LOCK, |session| {
-            session.unlock(lock_of(level));
+            session.unlock(lock_of(level), &self.connection);
             Ok(())
         })
     }
@@ -209,11 +212,19 @@ impl Methods for Database {
             FCNTL_BEFORE_LOCK => self.pragmas.before_lock(host)?,
             FCNTL_TRANSACTION_END if !host.is_writing() => {
                 self.with_session(types::IOERR, |session| {
-                    session.release_writer();
+                    session.end_write(host);
                     Ok(())
                 })?;
             }
-            FCNTL_PDB => host.db.set(argument.cast()),
+            FCNTL_PROGRESS if host.resume_steps() => {}
+            FCNTL_PROGRESS => self.with_session(types::INTERRUPT, |it| it.on_progress(host))?,
+            FCNTL_YIELD => {
+                // SAFETY: The argument has this type.
+                let handler = unsafe { argument.cast::<Handler>().read() };
+                let decided = self.with_session(types::IOERR, |session| session.decide(host));
+                decided.inspect_err(|_| host.progress.deferred.set(Some(handler)))?;
+            }
+            FCNTL_PDB => host.attach(argument.cast()),
             FCNTL_BUSYHANDLER => {
                 // SAFETY: The argument has this type.
                 let handler = unsafe { argument.cast::<BusyHandler>().read() };

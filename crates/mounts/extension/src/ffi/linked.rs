@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 
 use super::api::{self, Api};
-use super::types::{Db, Pointer, ProfileCallback, RowCallback, Text, Vfs};
+use super::types::{Db, Pointer, ProfileCallback, ProgressHandler, RowCallback, Text, Vfs};
 use crate::Error;
 
 unsafe extern "C" {
@@ -28,6 +28,28 @@ unsafe extern "C" {
     fn sqlite3_sql(statement: Pointer) -> Text;
     fn sqlite3_stmt_busy(statement: Pointer) -> c_int;
     fn sqlite3_data_count(statement: Pointer) -> c_int;
+    fn sqlite3_stmt_readonly(statement: Pointer) -> c_int;
+    fn sqlite3_changes(db: *mut Db) -> c_int;
+    fn sqlite3_open_v2(name: Text, db: *mut *mut Db, flags: c_int, vfs: Text) -> c_int;
+    fn sqlite3_close(db: *mut Db) -> c_int;
+    fn sqlite3_prepare_v2(
+        db: *mut Db,
+        sql: Text,
+        bytes: c_int,
+        statement: *mut Pointer,
+        rest: *mut Text,
+    ) -> c_int;
+    fn sqlite3_step(statement: Pointer) -> c_int;
+    fn sqlite3_reset(statement: Pointer) -> c_int;
+    fn sqlite3_finalize(statement: Pointer) -> c_int;
+    fn sqlite3_errmsg(db: *mut Db) -> Text;
+    fn sqlite3_msize(allocation: Pointer) -> u64;
+    fn sqlite3_progress_handler(
+        db: *mut Db,
+        period: c_int,
+        handler: Option<ProgressHandler>,
+        data: Pointer,
+    );
     fn sqlite3_db_name(db: *mut Db, index: c_int) -> Text;
     fn sqlite3_profile(db: *mut Db, callback: Option<ProfileCallback>, data: Pointer) -> Pointer;
 }
@@ -58,6 +80,17 @@ pub fn register() -> Result<(), Error> {
         sql: sqlite3_sql,
         stmt_busy: sqlite3_stmt_busy,
         data_count: sqlite3_data_count,
+        stmt_readonly: sqlite3_stmt_readonly,
+        changes: sqlite3_changes,
+        open: sqlite3_open_v2,
+        close: sqlite3_close,
+        prepare: sqlite3_prepare_v2,
+        step: sqlite3_step,
+        reset: sqlite3_reset,
+        finalize: sqlite3_finalize,
+        errmsg: sqlite3_errmsg,
+        msize: sqlite3_msize,
+        progress_handler: Some(sqlite3_progress_handler),
         db_name: Some(sqlite3_db_name),
         profile: Some(sqlite3_profile),
     })

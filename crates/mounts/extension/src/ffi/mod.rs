@@ -33,6 +33,8 @@ pub(crate) mod os;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
 mod preload;
+mod probe;
+mod progress;
 pub(crate) mod shared;
 #[cfg(all(not(shared_library), target_os = "linux"))]
 pub(crate) mod signals;
@@ -49,6 +51,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 thread_local! {
     /// Whether this thread is in a call of the extension, which opens markers without copying them.
     static IS_IN_EXTENSION: Cell<bool> = const { Cell::new(false) };
+
+    /// Whether this thread opens a connection with a cache of its own through a preloaded wrapper.
+    static IS_IN_WRAPPER: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Returns the result of `action`, or `fallback` if it panics.

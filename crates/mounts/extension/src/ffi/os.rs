@@ -3,7 +3,9 @@
 use std::ffi::{c_int, c_short, c_void};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsRawFd, RawFd};
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::unix::fs::MetadataExt;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -60,6 +62,13 @@ unsafe extern "C" {
         parent: extern "C" fn(),
         child: extern "C" fn(),
     ) -> c_int;
+}
+
+/// Returns the device and the inode of whatever file has this descriptor.
+pub(crate) fn identity(descriptor: RawFd) -> io::Result<(u64, u64)> {
+    // SAFETY: The file is never closed, and its only call fails if the descriptor isn't open.
+    let file = ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) });
+    file.metadata().map(|it| (it.dev(), it.ino()))
 }
 
 /// Waits until `socket` is readable or closed. Returns false if the deadline passes first.

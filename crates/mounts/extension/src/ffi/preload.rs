@@ -10,9 +10,12 @@ use std::ptr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::api::Api;
-use super::types::{self, Db, Pointer, Text};
-use super::{IS_IN_EXTENSION, catching, os, transaction_end, vfs};
+use super::probe::Probed;
+use super::progress::{self, FCNTL_YIELD, Handler};
+use super::types::{self, Db, Pointer, ProgressHandler, SetProgressHandler, Text};
+use super::{IS_IN_EXTENSION, IS_IN_WRAPPER, catching, os, transaction_end, vfs};
 
+const OPEN_SHAREDCACHE: c_int = 0x2_0000;
 const RTLD_LAZY: c_int = 1;
 const RTLD_NOLOAD: c_int = 4;
 const RTLD_NEXT: Pointer = ptr::without_provenance_mut(usize::MAX);
@@ -230,7 +233,9 @@ fn prepare(name: &CStr) -> Option<Pointer> {
         let system = std::iter::once(RTLD_NOLOAD).filter_map(Library::system_sqlite);
         libraries.chain(system).find_map(find_in)
     });
-    if let Some(sqlite) = function.and_then(Library::containing) {
+    if let Some(function) = function.filter(|it| !vfs::is_registered_with(it.addr()))
+        && let Some(sqlite) = Library::containing(function)
+    {
         catching((), || sqlite.register());
     }
     // The application must not see the errors of these lookups.
@@ -240,7 +245,7 @@ fn prepare(name: &CStr) -> Option<Pointer> {
 
 /// Defines a wrapper of one of SQLite's open functions.
 macro_rules! wrapper {
-    ($function:ident, $symbol:literal $(, $argument:ident: $type:ty)*) => {
+    ($function:ident, $symbol:literal, $is_private:expr $(, $argument:ident: $type:ty)*) => {
         #[cfg_attr(shared_library, unsafe(no_mangle))]
         unsafe extern "C" fn $function(
             name: Text,
@@ -255,14 +260,65 @@ macro_rules! wrapper {
             type Open = unsafe extern "C" fn(Text, *mut *mut Db $(, $type)*) -> c_int;
             // SAFETY: The function has the same type as its wrapper.
             let real = unsafe { os::function_at::<Open>(address) };
+            let outer = IS_IN_WRAPPER.replace($is_private(name));
             // SAFETY: The arguments are the application's own.
-            unsafe { real(name, db $(, $argument)*) }
+            let code = unsafe { real(name, db $(, $argument)*) };
+            IS_IN_WRAPPER.set(outer);
+            code
         }
     };
 }
-wrapper!(sqlite3_open, c"sqlite3_open");
-wrapper!(sqlite3_open16, c"sqlite3_open16");
-wrapper!(sqlite3_open_v2, c"sqlite3_open_v2", flags: c_int, vfs_name: Text);
+wrapper!(sqlite3_open, c"sqlite3_open", has_own_cache);
+wrapper!(sqlite3_open16, c"sqlite3_open16", |_| false);
+wrapper!(
+    sqlite3_open_v2,
+    c"sqlite3_open_v2",
+    |name| flags & OPEN_SHAREDCACHE == 0 && has_own_cache(name),
+    flags: c_int,
+    vfs_name: Text
+);
+
+/// Returns whether a name doesn't request a shared cache, through which another connection could
+/// read undecided pages. The wrappers pass the application's own name, which is null or a C string.
+fn has_own_cache(name: Text) -> bool {
+    // SAFETY: See above.
+    let name = (!name.is_null()).then(|| unsafe { CStr::from_ptr(name) });
+    name.is_some_and(|name| !name.to_string_lossy().contains("cache=shared"))
+}
+
+/// Lets the gate finish its work before the application replaces its handler.
+#[cfg_attr(shared_library, unsafe(no_mangle))]
+unsafe extern "C" fn sqlite3_progress_handler(
+    db: *mut Db,
+    period: c_int,
+    function: Option<ProgressHandler>,
+    argument: Pointer,
+) {
+    let Some(address) = catching(None, || prepare(c"sqlite3_progress_handler")) else {
+        return;
+    };
+    let is_same_sqlite = |it: &&Probed| it.set_handler as usize == address.addr();
+    if let Some(probed) = progress::gated().filter(is_same_sqlite)
+        && !db.is_null()
+        && !IS_IN_EXTENSION.get()
+    {
+        let mut handler = Handler {
+            period,
+            function,
+            argument,
+        };
+        let handler = (&raw mut handler).cast();
+        // SAFETY: The connection is the application's own. Other files don't know the operation.
+        let code = unsafe { (probed.api.file_control)(db, ptr::null(), FCNTL_YIELD, handler) };
+        if code == types::IOERR {
+            return;
+        }
+    }
+    // SAFETY: The function has the same type as its wrapper.
+    let real = unsafe { os::function_at::<SetProgressHandler>(address) };
+    // SAFETY: The arguments are the application's own.
+    unsafe { real(db, period, function, argument) }
+}
 
 /// Defines a wrapper that notes that the application sets one of the deprecated callbacks.
 macro_rules! callback_wrapper {

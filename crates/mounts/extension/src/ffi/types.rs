@@ -7,10 +7,12 @@ pub(super) const ERROR: c_int = 1;
 pub(super) const BUSY: c_int = 5;
 pub(super) const LOCKED: c_int = 6;
 pub(super) const READONLY: c_int = 8;
+pub(super) const INTERRUPT: c_int = 9;
 pub(super) const NOTFOUND: c_int = 12;
 pub(super) const FULL: c_int = 13;
 pub(super) const CANTOPEN: c_int = 14;
 pub(super) const WARNING: c_int = 28;
+pub(super) const CONSTRAINT_FOREIGNKEY: c_int = 0x313;
 pub(super) const BUSY_SNAPSHOT: c_int = BUSY | (2 << 8);
 pub(super) const IOERR: c_int = 10;
 pub(super) const IOERR_READ: c_int = IOERR | (1 << 8);
@@ -94,3 +96,9 @@ pub(super) struct Vfs {
 
 /// The callback of `sqlite3_profile`, which receives a statement's text and its running time.
 pub(super) type ProfileCallback = unsafe extern "C" fn(Pointer, Text, u64);
+
+pub(super) type ProgressHandler = unsafe extern "C" fn(Pointer) -> c_int;
+
+/// `sqlite3_progress_handler`.
+pub(super) type SetProgressHandler =
+    unsafe extern "C" fn(*mut Db, c_int, Option<ProgressHandler>, Pointer);

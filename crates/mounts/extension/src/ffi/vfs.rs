@@ -132,6 +132,23 @@ pub(super) fn register(api: Api) -> Result<()> {
     }
 }
 
+/// Returns whether `function` is one that a wrapper calls, of a SQLite whose default VFS is already
+/// the extension. That saves the lookup of all its functions at each open.
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+pub(super) fn is_registered_with(function: usize) -> bool {
+    let shims = SLOTS.iter().map(|slot| slot.load(Ordering::Acquire));
+    shims.filter(|shim| !shim.is_null()).any(|shim| {
+        // SAFETY: A slot holds a shim.
+        let api = &unsafe { inner(shim) }.api;
+        let is_own = function == api.open as usize
+            || api
+                .progress_handler
+                .is_some_and(|it| function == it as usize);
+        // SAFETY: That SQLite is loaded, because the caller has just found its function.
+        is_own && unsafe { (api.vfs_find)(ptr::null()) } == shim
+    })
+}
+
 fn allocate_shim(api: Api, below: *mut Vfs) -> *mut Vfs {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
     let index = COUNT.fetch_add(1, Ordering::Relaxed);

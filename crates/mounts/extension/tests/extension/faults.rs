@@ -63,7 +63,7 @@ fn failed_and_unknown_commits_have_different_codes() {
     assert!(status.contains("node_error: "), "{status}");
     node.shared().is_down = false;
     assert_eq!(connection.run("SELECT v FROM t"), "unknown");
-    assert!(connection.status().ends_with("\nnode: stand-in"));
+    assert!(connection.status().contains("\nnode: stand-in"));
 }
 
 #[test]
@@ -167,6 +167,7 @@ fn read_only_socket_makes_the_connection_read_only() {
     let node = Node::start();
     impatient(&node, Level::Local);
     node.shared().is_read_only = true;
+    node.shared().restart();
     let connection = impatient(&node, Level::Local);
     assert_eq!(connection.try_run("DELETE FROM t"), Err(SQLITE_READONLY));
 }

@@ -12,6 +12,7 @@ mod chains;
 mod checkpoints;
 mod copies;
 mod faults;
+mod links;
 mod loading;
 mod migrations;
 mod pragmas;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use sqlrep_pages_wire::chain::{AnyRequest, AnyResponse, Undecided};
+use sqlrep_pages_wire::chain::{self, Acquire, AnyRequest, AnyResponse, Undecided};
 use sqlrep_pages_wire::opening::Opening;
 use sqlrep_pages_wire::work::Work;
 use sqlrep_pages_wire::{
@@ -37,6 +37,7 @@ struct Claim {
     client: u32,
     base: Option<State>,
     offer: bool,
+    acquire: Option<Acquire>,
 }
 
 #[derive(Default)]
@@ -57,8 +58,11 @@ pub(crate) struct Shared {
     pub reads: usize,
     /// The level of the last `Begin` request.
     pub level: Option<Level>,
-    /// Whether the newest commit is hidden from all but the next writer, until [`Self::decide`].
-    pub is_undecided: bool,
+    /// Whether the newest commit will succeed, while it is hidden from all but the next writer. It
+    /// is decided as soon as a client waits for it.
+    pub undecided: Option<bool>,
+    /// The number of transactions that have begun on such a commit.
+    pub chained: usize,
     /// The states of the current generation, with their pages.
     states: Vec<(State, Images)>,
     outcomes: HashMap<CommitKey, State>,
@@ -83,16 +87,20 @@ fn pages(images: &Images, numbers: impl IntoIterator<Item = u32>) -> Pages {
 
 impl Shared {
     fn newest(&self) -> &(State, Images) {
-        &self.states[self.states.len() - 1 - usize::from(self.is_undecided)]
+        &self.states[self.states.len() - 1 - usize::from(self.undecided.is_some())]
     }
 
     /// Keeps or discards the undecided commit.
-    pub(crate) fn decide(&mut self, succeeds: bool) {
-        self.is_undecided = false;
-        if !succeeds {
+    fn decide(&mut self) {
+        if self.undecided.take() == Some(false) {
             let (lost, _) = self.states.pop().unwrap();
             self.outcomes.retain(|_, state| *state != lost);
         }
+    }
+
+    /// Returns the numbers of the open links.
+    pub(crate) fn links(&self) -> Vec<u32> {
+        self.clients.keys().copied().collect()
     }
 
     pub(crate) fn claims(&self) -> usize {
@@ -137,6 +145,11 @@ impl Shared {
     fn grant(&mut self) {
         self.offer_end = None;
         while let Some(claim) = self.queue.front() {
+            if let Some(request) = claim.acquire {
+                let client = claim.client;
+                let response = self.begin_writing(request);
+                return self.send(client, &response);
+            }
             if (claim.base).is_none_or(|base| base.has_same_pages(&self.newest().0)) {
                 return self.send(claim.client, &Response::Granted);
             }
@@ -191,13 +204,14 @@ impl Shared {
         })
     }
 
-    fn begin_writing(&mut self, client: u32, level: Level, since: Option<State>) -> AnyResponse {
-        if !self.holds_writer(client) {
-            return Response::Outdated.into();
+    fn begin_writing(&mut self, request: Acquire) -> AnyResponse {
+        self.level = Some(request.level);
+        if !request.may_chain {
+            self.decide();
         }
-        (self.level, self.offer_end) = (Some(level), None);
-        match (self.begin(since), self.states.last()) {
-            (Response::Pinned(pinned), Some((state, images))) if self.is_undecided => {
+        match (self.begin(request.since), self.states.last()) {
+            (Response::Pinned(pinned), Some((state, images))) if self.undecided.is_some() => {
+                self.chained += 1;
                 let key = self.outcomes.iter().find(|(_, after)| *after == state);
                 let is_new = |n: &u32| {
                     let at = *n as usize - 1;
@@ -210,6 +224,7 @@ impl Shared {
                         ..*state
                     },
                     predecessor: *key.unwrap().0,
+                    has_same_header: images[0][28..92] == self.newest().1[0][28..92],
                     pages: pages(images, (1..=state.pages).filter(is_new)),
                 };
                 AnyResponse::Undecided(
@@ -304,9 +319,14 @@ impl Shared {
                 self.send(client, response.unwrap_or(&Response::Granted));
                 return Some(());
             }
-            AnyRequest::BeginWriting { level, since } => {
-                let response = self.begin_writing(client, level, since);
-                self.send(client, &response);
+            AnyRequest::BeginWriting { .. } => panic!("only the last release sends it"),
+            AnyRequest::Acquire(request) => {
+                self.reserve(Claim {
+                    client,
+                    base: None,
+                    offer: false,
+                    acquire: Some(request),
+                });
                 return Some(());
             }
         };
@@ -329,10 +349,12 @@ impl Shared {
                 count,
             } => self.read(state, first, count),
             Request::Reserve { base, offer } => {
+                self.decide();
                 self.reserve(Claim {
                     client,
                     base,
                     offer,
+                    acquire: None,
                 });
                 return Some(());
             }
@@ -347,18 +369,22 @@ impl Shared {
                 return Some(());
             }
             Request::Commit(commit) => {
+                self.decide();
                 let response = self.commit_with_fault(&commit, &std::mem::take(written));
                 self.release(client);
                 response?
             }
             Request::Settle { key, .. } => {
+                self.decide();
                 self.release(client);
                 match self.outcomes.contains_key(&key) {
                     true => Response::Committed(None),
                     false => Response::NotCommitted,
                 }
             }
-            Request::Status => Response::Status("node: stand-in\n".to_owned()),
+            Request::Status => {
+                Response::Status(format!("node: stand-in\n{}\n", chain::STATUS_LINE))
+            }
         };
         self.send(client, &response);
         Some(())

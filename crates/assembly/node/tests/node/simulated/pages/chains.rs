@@ -22,22 +22,25 @@ pub(crate) async fn clients_of<const N: usize>(service: &PageService) -> [Client
 }
 
 pub(crate) async fn clients<const N: usize>(node: &Node) -> [Client; N] {
-    clients_of(&mount(node, |options| options.chains = true)).await
+    clients_of(&mount(node, |_| {})).await
 }
 
-/// Gives the first client the writer, and queues the others.
+/// Gives the first client the writer, and queues the others. Each begins only when it follows.
 pub(crate) async fn line_up(clients: &mut [Client]) {
     assert_eq!(clients[0].begin_chained().await.unwrap(), None);
     for client in &mut clients[1..] {
-        let (base, offer) = (None, true);
-        let response = client.call(&Request::Reserve { base, offer }).await;
-        assert_eq!(response.unwrap(), Response::Queued);
+        enqueue(client, false).await;
     }
+}
+
+async fn enqueue(client: &mut Client, is_prompt: bool) {
+    let level = Level::Linearizable;
+    client.request_writer(level, is_prompt).await.unwrap();
+    assert_eq!(client.receive().await.unwrap(), Response::Queued);
 }
 
 /// Waits for the turn of a queued client, and returns its undecided predecessor.
 pub(crate) async fn follow(client: &mut Client) -> Option<CommitKey> {
-    assert_eq!(client.receive().await.unwrap(), Response::Granted);
     client.accept_writer().await.unwrap()
 }
 
@@ -104,11 +107,11 @@ fn only_the_next_writer_sees_an_undecided_commit() {
         submit(&mut line[0], INCREMENT).await;
         assert!(follow(&mut line[1]).await.is_some());
         assert_eq!(counter(&line[1]), 11);
-        assert_eq!(reader.accept_writer().await.unwrap(), None);
+        reader.begin(Level::Linearizable).await.unwrap();
         assert_eq!(counter(&reader), 10);
         assert_eq!(query_integer(&nodes[leader], COUNTER).await, 10);
 
-        // An earlier library gets the writer too, but reads only what is durable.
+        // A client that finds that it has no gate gets the writer, but reads only what is durable.
         submit(&mut line[1], INCREMENT).await;
         assert_eq!(line[2].receive().await.unwrap(), Response::Granted);
         line[2].begin(Level::Local).await.unwrap();
@@ -118,6 +121,73 @@ fn only_the_next_writer_sees_an_undecided_commit() {
             committed(client).await;
         }
     });
+}
+
+fn a_prompt_client_gets_the_pages_with_the_writer() {
+    simulated(async || {
+        let (nodes, leader, _) = start(&mut World::new(250)).await;
+        let mut line = clients::<3>(&nodes[leader]).await;
+        line_up(&mut line[..1]).await;
+        enqueue(&mut line[1], true).await;
+        enqueue(&mut line[2], true).await;
+        let growth = "INSERT INTO t (x) VALUES (zeroblob(9000))";
+        for (at, sql, has_same_header) in [(0, INCREMENT, true), (1, growth, false)] {
+            submit(&mut line[at], sql).await;
+            // A client that had to ask again would miss the chain.
+            sleep(5 * MS).await;
+            assert!(follow(&mut line[at + 1]).await.is_some());
+            assert_eq!(line[at + 1].has_same_header, has_same_header);
+        }
+
+        // It can wait for the decision without giving up the writer.
+        let base = line[2].state;
+        assert!(line[2].reserve(Some(base), false).await.unwrap());
+        assert_eq!(query_integer(&nodes[leader], COUNTER).await, 11);
+        let holder = nodes[leader].admin().writer_holder().unwrap().client;
+        assert!(holder.starts_with("process 2 "), "{holder}");
+        submit(&mut line[2], INCREMENT).await;
+        for client in &mut line {
+            committed(client).await;
+        }
+    });
+}
+
+/// The clients return in the opposite order, and a new writer arrives before all of them.
+fn a_chain_is_sent_again_after_its_node_has_crashed() {
+    for is_on_leader in [true, false] {
+        simulated(async || {
+            let mut world = World::new(251);
+            let (nodes, leader, follower) = start(&mut world).await;
+            let at = if is_on_leader { leader } else { follower };
+            let mut line = clients::<4>(&nodes[at]).await;
+            line_up(&mut line).await;
+            let mut sent = Vec::new();
+            for client in &mut line[..3] {
+                assert!(sent.is_empty() || follow(client).await.is_some());
+                let change = client.image.execute(INCREMENT).unwrap();
+                sent.push((submit(client, INCREMENT).await, change));
+            }
+            follow(&mut line[3]).await.unwrap();
+            let mut nodes = Vec::from_iter(nodes.into_iter().map(Some));
+            lose_machine(&mut world, &mut nodes, at);
+            sleep(2 * SECOND).await;
+            world.network.heal();
+            let node = world.start_one(at).await.unwrap();
+
+            let [mut new, again @ ..] = clients::<4>(&node).await;
+            let resends = (1..).zip(sent.iter().rev()).zip(again);
+            let resends = resends.map(async |((turn, (commit, change)), mut client)| {
+                sleep(turn * 40 * MS).await;
+                client.state = commit.base;
+                assert!(!settle(&mut client, commit.key).await.unwrap());
+                client.commit(change, new_key()).await.unwrap();
+            });
+            let (_, begun) =
+                tokio::join!(futures_util::future::join_all(resends), new.begin_chained());
+            begun.unwrap();
+            assert_eq!(counter(&new), 13);
+        });
+    }
 }
 
 fn no_commit_waits_for_a_slow_successor_which_keeps_the_writer() {
@@ -187,9 +257,7 @@ fn nobody_builds_on_a_commit_that_the_leader_may_reject() {
         let unreadable = "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = 'CREATE ?'";
         for node in &nodes {
             let database = node.named_mounts().unwrap().find("a").await.unwrap();
-            let mut options = PageServiceOptions::default();
-            options.chains = true;
-            let service = database.serve(options).unwrap();
+            let service = database.serve(PageServiceOptions::default()).unwrap();
             for (sql, kind) in [
                 (
                     "INSERT INTO t VALUES (1, zeroblob(60000))",
@@ -241,8 +309,7 @@ async fn change_the_leader(step: usize, is_transfer: bool, event_ms: u32) {
     let [local, other] = &others;
     let [mut open, mut line @ ..] = clients::<3>(local).await;
     line_up(&mut line).await;
-    let (base, offer) = (None, true);
-    open.call(&Request::Reserve { base, offer }).await.unwrap();
+    enqueue(&mut open, false).await;
     let first = submit(&mut line[0], INCREMENT).await;
     follow(&mut line[1]).await.unwrap();
     let second = submit(&mut line[1], INCREMENT).await;
@@ -383,6 +450,8 @@ fn a_waiting_client_gets_the_writer_that_a_stopped_one_loses() {
 test_in_mode!(page, Page:
     a_chain_is_one_entry_and_only_its_last_commit_learns_the_state,
     only_the_next_writer_sees_an_undecided_commit,
+    a_prompt_client_gets_the_pages_with_the_writer,
+    a_chain_is_sent_again_after_its_node_has_crashed,
     no_commit_waits_for_a_slow_successor_which_keeps_the_writer,
     a_transaction_without_changes_passes_the_writer_on_and_ends_after_its_predecessor,
     nobody_builds_on_a_commit_that_the_leader_may_reject,

@@ -93,7 +93,7 @@ fn a_frozen_instance_commits_nothing_after_its_successor_has_started() {
 fn a_former_instance_neither_commits_in_a_chain_nor_harms_it() {
     simulated(async || {
         let (nodes, _, follower) = start(&mut World::new(9)).await;
-        let machine = Machine(mount(&nodes[follower], |it| it.chains = true), 1);
+        let machine = Machine(mount(&nodes[follower], |_| {}), 1);
         let former = machine.acquire().await;
         machine.call(Action::Release).await.unwrap();
         let (current, mut line) = (machine.acquire().await, Vec::new());
@@ -265,7 +265,7 @@ fn a_chain_does_not_pass_an_abandoned_release_that_is_in_the_log() {
         let mut world = World::new(12);
         let (nodes, leader, _) = start(&mut world).await;
         let node = &nodes[leader];
-        let machine = Machine(mount(node, |it| it.chains = true), 1);
+        let machine = Machine(mount(node, |_| {}), 1);
         let program = machine.program(machine.acquire().await).await;
         let mut line = [connect_with(&machine.0, hello(1)).await.unwrap(), program];
         world.network.set_latency(Duration::from_millis(20));

@@ -119,7 +119,7 @@ fn a_client_that_retries_after_a_short_timeout_gets_its_turn() {
                 let mut client = connect_with(&service, hello(process)).await.unwrap();
                 patient.spawn(async move {
                     loop {
-                        client.reserve(None, true).await.unwrap();
+                        client.begin_chained().await.unwrap();
                         sleep(Duration::from_millis(10)).await;
                         client.call(&Request::Release).await.unwrap();
                     }
@@ -131,12 +131,12 @@ fn a_client_that_retries_after_a_short_timeout_gets_its_turn() {
             let mut turns = 0;
             // With a fixed timeout, each turn could come just as the client gives up.
             for timeout_ms in (12..=18).cycle().take(100) {
-                let (limit, reserve) = (
-                    Duration::from_millis(timeout_ms),
-                    impatient.reserve(None, true),
-                );
-                let reserved = tokio::time::timeout(limit, reserve).await;
-                turns += u32::from(reserved.is_ok_and(Result::unwrap));
+                let level = Level::Local;
+                impatient.request_writer(level, true).await.unwrap();
+                let turn =
+                    async { while impatient.receive().await.unwrap() == Response::Queued {} };
+                let limit = Duration::from_millis(timeout_ms);
+                turns += u32::from(tokio::time::timeout(limit, turn).await.is_ok());
                 impatient.send(&Request::Release).await.unwrap();
                 while impatient.receive().await.unwrap() != Response::Released {}
             }
