@@ -55,6 +55,8 @@ impl BackupKey {
             while let Some(chunk) = next {
                 writer.write_all(&chunk)?;
                 output.send(&to).await?;
+                // Both pipes are usually ready, and this thread also serves the other databases.
+                tokio::task::yield_now().await;
                 next = rest.next().await?;
             }
             writer.finish()?.send(&to).await?;
@@ -148,5 +150,37 @@ pub(crate) fn check_key(
     match key.decrypt(&name, start) {
         Ok(_) | Err(BackupError::Damaged { .. }) => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::generate_age_key;
+    use std::cell::Cell;
+
+    #[tokio::test]
+    async fn an_upload_lets_other_work_run_after_each_chunk() {
+        let key = BackupKey::parse(&generate_age_key(), "").unwrap();
+        let (to, rest) = Content::buffered();
+        for _ in 0..3 {
+            to.send_chunk(Bytes::from_static(b"chunk")).await.unwrap();
+        }
+        to.end().await;
+        let (turns, is_done) = (Cell::new(0), Cell::new(false));
+        let put = async |mut content: Content| {
+            while content.next().await.unwrap().is_some() {}
+            is_done.set(true);
+            Ok(())
+        };
+        let other = async {
+            while !is_done.get() {
+                turns.set(turns.get() + 1);
+                tokio::task::yield_now().await;
+            }
+        };
+        let (uploaded, ()) = tokio::join!(key.upload("", Bytes::new(), rest, put), other);
+        uploaded.unwrap();
+        assert!(turns.get() >= 4, "{turns:?}");
     }
 }
