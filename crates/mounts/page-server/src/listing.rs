@@ -13,7 +13,7 @@ use sqlrep_pages_wire::opening::{Application, Troubles};
 use sqlrep_service::monitor::{
     ApplicationState, ApplicationStatus, MountStatus, Problem, ProblemKind,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -214,16 +214,19 @@ impl Listing {
     /// `revision_of` returns the revision of an application's set-up in the cluster.
     pub fn problems(&self, revision_of: impl Fn(&str) -> u64) -> Vec<Problem> {
         let mut problems = Vec::new();
-        let mut seen = BTreeSet::new();
+        let mut applications = BTreeMap::<_, Vec<_>>::new();
         for record in self.records() {
-            let Some(name) = &record.application else {
-                continue;
-            };
-            // An application has one supervisor, which sends its troubles to the first mount.
-            if seen.insert(name.clone()) {
-                problems.extend(record.application_problems(name, revision_of(name)));
+            if let Some(name) = record.application.clone() {
+                applications.entry(name).or_default().push(record);
             }
-            problems.extend(record.unused_problem(name));
+        }
+        for (name, mounts) in applications {
+            // An application has one supervisor, which sends its troubles to the first mount.
+            problems.extend(mounts[0].application_problems(&name, revision_of(&name)));
+            // A program may need its further databases only rarely.
+            let unused = mounts.iter().map(|it| it.unused_problem(&name));
+            let unused: Option<Vec<_>> = unused.collect();
+            problems.extend(unused.into_iter().flatten().take(1));
         }
         problems
     }
@@ -364,5 +367,16 @@ mod tests {
         assert_eq!(listing.statuses()[0].connections, 1);
         drop(record);
         assert!(listing.statuses().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_application_need_not_open_all_of_its_databases() {
+        let listing = Listing::default();
+        let [first, second] = ["a", "b"].map(|path| listing.add(path.to_owned(), None, notes()));
+        first.report(report(Some(START_MAX), false));
+        second.report(report(Some(START_MAX), false));
+        assert_eq!(kinds(&listing), ["mount_unused"]);
+        second.report(report(Some(START_MAX), true));
+        assert_eq!(kinds(&listing), [""; 0]);
     }
 }
