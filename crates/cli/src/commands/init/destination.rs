@@ -5,11 +5,15 @@ use super::names::SECRET;
 use crate::commands::backups::{node_variables, variable};
 use crate::commands::node::{FirstStart, FormError};
 use crate::output::terminal;
+use crate::services::Catalog;
+use sqlrep_backup::configuration::ConfigurationFiles;
 use sqlrep_backup::databases::read_manifest;
 use sqlrep_backup::rotation::{self, KeyUse};
-use sqlrep_backup::{BackupError, BackupKey, Destination, Provenance, list_files};
+use sqlrep_backup::{BackupError, BackupKey, Destination, Owner, Provenance, Store, list_files};
 use sqlrep_env::Env;
+use sqlrep_node::SERVICES;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
@@ -27,6 +31,56 @@ pub(super) fn normalize(flag: &str, url: &str) -> Result<String, String> {
     }
 }
 
+fn variables_of_node(is_service: bool) -> Result<impl Fn(&str) -> Option<String>, String> {
+    let of_node = node_variables(is_service)?;
+    let home = move |name: &str| (is_service && name == "HOME").then(|| SERVICE_HOME.to_owned());
+    Ok(move |name: &str| of_node(name).or_else(|| home(name)))
+}
+
+fn open(
+    url: &str,
+    key: Option<&str>,
+    lookup: &dyn Fn(&str) -> Option<String>,
+) -> Result<Arc<dyn Store>, BackupError> {
+    let key = key.map(|key| BackupKey::parse(key, "")).transpose()?;
+    let destination = Destination::parse(url, lookup)?;
+    destination.with_key(key.as_ref()).open()
+}
+
+/// Adds the services that the backup at `url` records to `known`, or else returns a note.
+pub(super) fn add_services(
+    url: &str,
+    key: Option<&str>,
+    is_service: bool,
+    known: &mut Catalog,
+) -> Result<Option<String>, String> {
+    let lookup = variables_of_node(is_service)?;
+    let read = async {
+        let store = open(url, key, &lookup)?;
+        let files = match Provenance::read(&store).await?.owner {
+            Some(Owner::Cluster(cluster)) => ConfigurationFiles::of(&*store, cluster),
+            _ => None,
+        };
+        match files {
+            Some(files) => files.read(&Env::real().clock).await,
+            None => Ok(None),
+        }
+    };
+    let why = match runtime()?.block_on(async { tokio::time::timeout(WAIT_MAX, read).await }) {
+        Ok(Ok(saved)) => {
+            let text = saved.and_then(|mut it| it.settings.remove(SERVICES));
+            known.merge(Catalog::decode(&text.unwrap_or_default())?.entries());
+            return Ok(None);
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no result within {WAIT_MAX:?}"),
+    };
+    Ok(Some(format!(
+        "If the cluster's services have changed, run sqlrep init again once this node is running, \
+         and before you start them.\nThe backup didn't say: {why}"
+    )))
+}
+
 /// Checks that a restore has a backup, that a new cluster has none, and that `key` decrypts it. The
 /// node repeats this, so a destination that can't be reached is only a warning.
 pub(super) fn check(
@@ -40,15 +94,10 @@ pub(super) fn check(
         (_, Some(url)) => url,
         _ => return Ok(()),
     };
-    let of_node = node_variables(is_service)?;
-    let home = |name: &str| (is_service && name == "HOME").then(|| SERVICE_HOME.to_owned());
-    let lookup = |name: &str| of_node(name).or_else(|| home(name));
+    let lookup = variables_of_node(is_service)?;
     let is_join = matches!(first, FirstStart::Join(_));
     let inspect = async {
-        let key = key.map(|key| BackupKey::parse(key, "")).transpose()?;
-        let store = Destination::parse(url, &lookup)?
-            .with_key(key.as_ref())
-            .open()?;
+        let store = open(url, key, &lookup)?;
         if first.is_new_cluster() {
             return Ok(match list_files(&*store).await?.is_empty() {
                 true => Ok(()),
@@ -85,10 +134,7 @@ pub(super) fn key_uses(url: &str, keys: &str, is_service: bool) -> Result<Vec<Ke
     let of_node = node_variables(is_service)?;
     let lookup = |name: &str| of_node(name).or_else(|| variable(name));
     let uses = runtime()?.block_on(async {
-        let key = BackupKey::parse(keys, "")?;
-        let store = Destination::parse(url, &lookup)?
-            .with_key(Some(&key))
-            .open()?;
+        let store = open(url, Some(keys), &lookup)?;
         rotation::key_uses(&store, Env::real().clock).await
     });
     uses.map_err(|error| error.to_string())

@@ -83,10 +83,15 @@ fn init(arguments: &InitArguments) -> Result<String, String> {
         false => Cluster::Foreign,
     };
     let mut known = secret.services.clone();
-    let mut unanswered = None;
-    if !arguments.join.is_empty() && !arguments.application.no_service {
-        unanswered = joined::add_services(&arguments.join, &secret, &mut known)?;
-    }
+    let unanswered = match &first {
+        _ if arguments.application.no_service => None,
+        FirstStart::Restore(url) => {
+            let key = secret.backup_key();
+            destination::add_services(url, key, arguments.is_service(), &mut known)?
+        }
+        _ if arguments.join.is_empty() => None,
+        _ => joined::add_services(&arguments.join, &secret, &mut known)?,
+    };
     let setup = Setup::check(arguments, known, &mut config, &cluster)?;
     let data = Directories::of(arguments, &config)?.data;
     if !keeps_data {

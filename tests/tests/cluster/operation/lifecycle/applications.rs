@@ -286,6 +286,31 @@ fn services_and_mounts_are_added_later_and_reach_a_machine_with_an_old_secret() 
 }
 
 #[test]
+fn a_restore_with_an_old_secret_sets_up_the_services_of_the_backup() {
+    let mut old = Machine::first(&[]);
+    let secret = old.path("old-secret");
+    fs::copy(old.path("cluster-secret"), &secret).unwrap();
+    old.sql("DROP TABLE t");
+    let (dir, paths) = (old.path(""), ["a.db", "b.db"].map(|it| create(&old, it)));
+    for (service, path) in ["--service=notes", "--service=wiki"]
+        .into_iter()
+        .zip(&paths)
+    {
+        succeeds(old.run(&["init", "--dir", &dir, service, "--mount", path]));
+    }
+    assert!(old.node.stop().success());
+    fs::remove_file(&paths[0]).unwrap();
+    fs::remove_file(&paths[1]).unwrap();
+    create(&old, "b.db");
+
+    let (new, restore) = (Machine::new(), ["--restore", "--secret", &secret]);
+    fails(&new.init(&restore), "sqlrep load --database=wiki:b.db");
+    fs::remove_file(&paths[1]).unwrap();
+    succeeds(new.init(&restore));
+    assert!(paths.iter().all(|path| Path::new(path).is_symlink()));
+}
+
+#[test]
 fn a_new_service_never_gets_the_data_of_a_mount_without_a_service() {
     for is_moved_out in [true, false] {
         let mut first = Machine::new();

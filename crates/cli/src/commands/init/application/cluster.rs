@@ -42,9 +42,12 @@ impl Cluster {
             Self::Running(_) => "the cluster already has data",
             _ => "this machine gets its data from the cluster",
         };
+        // Without the name, the load would replace another service's database.
+        let database = name.unwrap_or(DEFAULT_DATABASE);
         Err(format!(
             "{} exists, but {why}. Move the file away, with any -wal or -journal file, and repeat \
-             the command. If it is to replace the cluster's database, run sqlrep load afterwards",
+             the command. If it is to replace the cluster's database, run this afterwards: sqlrep \
+             load --database={database} FILE",
             path.display()
         ))
     }
