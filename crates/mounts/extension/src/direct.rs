@@ -29,6 +29,7 @@ pub use crate::ffi::child::{DescriptorLimits, kill_group_on_close, run_unprivile
 pub use crate::ffi::os::kill_with_parent;
 #[cfg(target_os = "linux")]
 pub use crate::ffi::signals::{end_by_signal, inherit_sigpipe};
+pub use crate::scans::Scans;
 pub use crate::scratch::Scratch;
 
 /// Time for which a place in the writer's queue outlasts its last wait. SQLite's busy handler

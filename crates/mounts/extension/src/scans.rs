@@ -7,11 +7,11 @@ pub(crate) const SCAN_GAP_MAX: u32 = 8;
 /// The two most recent series of ascending reads, each as its next page and its last read size.
 /// With two, the occasional interior page of a b-tree doesn't interrupt the scan of its leaves.
 #[derive(Default)]
-pub(crate) struct Scans([(u32, u32); 2]);
+pub struct Scans([(u32, u32); 2]);
 
 impl Scans {
     /// Returns how many pages to request after a cache miss on page `number`.
-    pub(crate) fn read_size(&mut self, number: u32, size_max: u32) -> u32 {
+    pub fn read_size(&mut self, number: u32, size_max: u32) -> u32 {
         let continues = |(next, size): (u32, u32)| {
             size > 0
                 && number
