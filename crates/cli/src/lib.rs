@@ -35,7 +35,7 @@ mod systemd;
 pub use commands::node::set_page_release;
 pub use exit::Exit;
 
-use clap::CommandFactory;
+use clap::{CommandFactory, FromArgMatches};
 use command_line::arguments::{Command, Program};
 use command_line::{flag_order, help};
 use commands::{
@@ -69,6 +69,16 @@ fn normalize(program: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
     backups::normalize_dashes(flag_order::normalize(program, words))
 }
 
+/// Parses the command line, or prints the help or a usage error.
+fn parse(args: Vec<OsString>) -> Result<Program, Exit> {
+    let command = Program::command();
+    let words = normalize(&command, args);
+    // Preparing the help takes longer than most commands, so that is left to a second attempt.
+    let matches = command.try_get_matches_from(&words);
+    let parsed = matches.and_then(|mut matches| Program::from_arg_matches_mut(&mut matches));
+    parsed.or_else(|_| usage::parse(help::complete(Program::command()), words))
+}
+
 fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
     let args: Vec<OsString> = args.into_iter().collect();
     let program = args.first().map(Path::new).and_then(Path::file_name);
@@ -78,9 +88,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         descriptors::raise_limit();
         return rqlited::run(&words, Program::command);
     }
-    let command = help::complete(Program::command());
-    let words = normalize(&command, args);
-    let program: Program = match usage::parse(command, words) {
+    let program = match parse(args) {
         Ok(program) => program,
         Err(exit) => return exit,
     };
@@ -122,7 +130,8 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Bench(arguments) => bench::run(&arguments),
         Command::Completions { shell } => package_files::completions(Program::command(), shell),
         Command::Version => {
-            output::terminal::print_result(Ok::<_, String>(Program::command().render_version()))
+            let line = format!("sqlrep {}\n", *output::version::VERSION);
+            output::terminal::print_result(Ok::<_, String>(line))
         }
         Command::Companion(arguments) => service::companion(&arguments),
         Command::FuseHelper { local_dir } => mount::run_helper(&local_dir),

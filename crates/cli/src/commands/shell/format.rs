@@ -12,6 +12,7 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use rusqlite::types::Value;
 use serde_json::Value as Json;
+use std::borrow::Cow;
 use std::fmt::Write;
 
 /// The result of a statement.
@@ -121,16 +122,20 @@ impl Format {
 }
 
 /// Formats a value without quotes. NULL becomes an empty string.
-fn plain(value: &Value) -> String {
+fn plain(value: &Value) -> Cow<'_, str> {
     match value {
-        Value::Null => String::new(),
-        Value::Integer(integer) => integer.to_string(),
-        Value::Real(f64::INFINITY) => "Inf".to_owned(),
-        Value::Real(f64::NEG_INFINITY) => "-Inf".to_owned(),
-        Value::Real(real) => Json::from(*real).to_string(),
-        Value::Text(text) => text.clone(),
-        Value::Blob(bytes) => STANDARD.encode(bytes),
+        Value::Null => "".into(),
+        Value::Integer(integer) => integer.to_string().into(),
+        Value::Real(f64::INFINITY) => "Inf".into(),
+        Value::Real(f64::NEG_INFINITY) => "-Inf".into(),
+        Value::Real(real) => Json::from(*real).to_string().into(),
+        Value::Text(text) => text.into(),
+        Value::Blob(bytes) => STANDARD.encode(bytes).into(),
     }
+}
+
+fn json_string(text: &str) -> String {
+    serde_json::to_string(text).expect("any text is a JSON string")
 }
 
 /// Formats a value as JSON. As in SQLite's JSON functions, infinity is a number that overflows.
@@ -139,8 +144,8 @@ fn json_value(value: &Value) -> String {
         Value::Null => "null".to_owned(),
         Value::Real(f64::INFINITY) => "9.0e+999".to_owned(),
         Value::Real(f64::NEG_INFINITY) => "-9.0e+999".to_owned(),
-        Value::Integer(_) | Value::Real(_) => plain(value),
-        Value::Text(_) | Value::Blob(_) => Json::from(plain(value)).to_string(),
+        Value::Integer(_) | Value::Real(_) => plain(value).into_owned(),
+        Value::Text(_) | Value::Blob(_) => json_string(&plain(value)),
     }
 }
 
@@ -189,7 +194,7 @@ fn csv(columns: &[String], rows: &[Vec<Value>], layout: Layout, default: char) -
     let delimiter = layout.delimiter.unwrap_or(default);
     let mut text = String::new();
     if layout.headers {
-        csv_row(&mut text, delimiter, columns.iter().cloned());
+        csv_row(&mut text, delimiter, columns.iter().map(Cow::from));
     }
     for row in rows {
         csv_row(&mut text, delimiter, row.iter().map(plain));
@@ -197,12 +202,16 @@ fn csv(columns: &[String], rows: &[Vec<Value>], layout: Layout, default: char) -
     text
 }
 
-fn csv_row(text: &mut String, delimiter: char, fields: impl Iterator<Item = String>) {
+fn csv_row<'a>(text: &mut String, delimiter: char, fields: impl Iterator<Item = Cow<'a, str>>) {
     for (index, field) in fields.enumerate() {
         if index > 0 {
             text.push(delimiter);
         }
-        if field.contains([delimiter, '"', '\n', '\r']) {
+        // The search for one character is much faster than that for any of several.
+        if [delimiter, '"', '\n', '\r']
+            .iter()
+            .any(|it| field.contains(*it))
+        {
             text.push('"');
             text.push_str(&field.replace('"', "\"\""));
             text.push('"');
@@ -215,14 +224,17 @@ fn csv_row(text: &mut String, delimiter: char, fields: impl Iterator<Item = Stri
 
 /// Builds the JSON by hand, because two columns can have the same name and both must appear.
 fn json(columns: &[String], rows: &[Vec<Value>]) -> String {
-    let object = |row: &Vec<Value>| {
-        let pairs = columns.iter().zip(row);
-        let pairs = pairs
-            .map(|(name, value)| format!("{}:{}", Json::from(name.as_str()), json_value(value)));
-        format!("{{{}}}", pairs.collect::<Vec<_>>().join(","))
-    };
-    let objects: Vec<String> = rows.iter().map(object).collect();
-    format!("[{}]\n", objects.join(",\n"))
+    let names = Vec::from_iter(columns.iter().map(|name| json_string(name)));
+    let mut text = "[".to_owned();
+    for (index, row) in rows.iter().enumerate() {
+        text.push_str(if index == 0 { "{" } else { ",\n{" });
+        for (index, (name, value)) in names.iter().zip(row).enumerate() {
+            let separator = if index == 0 { "" } else { "," };
+            text.extend([separator, name, ":", &json_value(value)]);
+        }
+        text.push('}');
+    }
+    text + "]\n"
 }
 
 fn line(columns: &[String], rows: &[Vec<Value>]) -> String {

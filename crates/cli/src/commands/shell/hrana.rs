@@ -5,11 +5,12 @@ use crate::client::ClientError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use rusqlite::types::Value;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 use serde_json::json;
 use sqlrep_connection::ConnectionError;
 use sqlrep_service::messages::SQL_ERROR;
-use std::fmt::Display;
+use std::borrow::Cow;
+use std::fmt::{self, Display};
 
 /// The API's error message for a cluster without a leader, which is the same in every release.
 const NO_LEADER: &str = "leader not found";
@@ -139,7 +140,7 @@ struct Response {
 #[derive(Deserialize)]
 struct StatementResult {
     cols: Vec<Column>,
-    rows: Vec<Vec<EncodedValue>>,
+    rows: Vec<Vec<DecodedValue>>,
 }
 
 #[derive(Deserialize)]
@@ -147,43 +148,100 @@ struct Column {
     name: Option<String>,
 }
 
+/// A value, which is decoded as it is parsed.
 #[derive(Deserialize)]
-#[serde(tag = "type", rename_all = "lowercase")]
-enum EncodedValue {
+#[serde(try_from = "EncodedValue")]
+struct DecodedValue(Value);
+
+/// A tagged enum would be parsed into a temporary tree first.
+#[derive(Deserialize)]
+struct EncodedValue {
+    #[serde(rename = "type")]
+    kind: ValueKind,
+    #[serde(alias = "base64")]
+    value: Option<Scalar>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ValueKind {
     Null,
-    Integer { value: String },
-    Float { value: String },
-    Text { value: String },
-    Blob { base64: String },
+    Integer,
+    Float,
+    Text,
+    Blob,
+}
+
+enum Scalar {
+    Text(String),
+    Number(f64),
+}
+
+struct ScalarVisitor;
+
+impl de::Visitor<'_> for ScalarVisitor {
+    type Value = Scalar;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string or a number")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Scalar, E> {
+        Ok(Scalar::Text(text.to_owned()))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Scalar, E> {
+        Ok(Scalar::Number(number))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Scalar, E> {
+        Ok(Scalar::Number(number as f64))
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Scalar, E> {
+        Ok(Scalar::Number(number as f64))
+    }
+}
+
+impl<'de> Deserialize<'de> for Scalar {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ScalarVisitor)
+    }
 }
 
 fn malformed(error: impl Display) -> ClientError {
     ClientError::Malformed(error.to_string())
 }
 
-impl EncodedValue {
-    fn decode(self) -> Result<Value, ClientError> {
-        match self {
-            Self::Null => Ok(Value::Null),
-            Self::Integer { value } => value.parse().map(Value::Integer).map_err(malformed),
-            Self::Float { value } => value.parse().map(Value::Real).map_err(malformed),
-            Self::Text { value } => Ok(Value::Text(value)),
-            Self::Blob { base64 } => {
-                let bytes = STANDARD_NO_PAD.decode(base64.trim_end_matches('='));
-                bytes.map(Value::Blob).map_err(malformed)
+impl TryFrom<EncodedValue> for DecodedValue {
+    type Error = String;
+
+    fn try_from(EncodedValue { kind, value }: EncodedValue) -> Result<Self, String> {
+        let value = match (kind, value) {
+            (ValueKind::Null, _) => Some(Value::Null),
+            (ValueKind::Integer, Some(Scalar::Text(text))) => text.parse().ok().map(Value::Integer),
+            (ValueKind::Float, Some(Scalar::Number(real))) => Some(Value::Real(real)),
+            (ValueKind::Float, Some(Scalar::Text(text))) => text.parse().ok().map(Value::Real),
+            (ValueKind::Text, Some(Scalar::Text(text))) => Some(Value::Text(text)),
+            (ValueKind::Blob, Some(Scalar::Text(text))) => {
+                let bytes = STANDARD_NO_PAD.decode(text.trim_end_matches('='));
+                bytes.ok().map(Value::Blob)
             }
-        }
+            _ => None,
+        };
+        let invalid = || format!("invalid value of the type {kind:?}");
+        value.map(Self).ok_or_else(invalid)
     }
 }
 
 impl StatementResult {
-    fn decode(self) -> Result<Rows, ClientError> {
+    fn into_rows(self) -> Rows {
         let name = |column: Column| column.name.unwrap_or_default();
-        let row = |row: Vec<EncodedValue>| row.into_iter().map(EncodedValue::decode).collect();
-        Ok(Rows {
+        let row = |row: Vec<DecodedValue>| row.into_iter().map(|value| value.0).collect();
+        Rows {
             columns: self.cols.into_iter().map(name).collect(),
-            values: self.rows.into_iter().map(row).collect::<Result<_, _>>()?,
-        })
+            values: self.rows.into_iter().map(row).collect(),
+        }
     }
 }
 
@@ -191,7 +249,7 @@ impl Reply {
     /// Parses the response to [`execute`] or [`renew`].
     pub(super) fn parse(text: &str) -> Result<Self, ClientError> {
         let Pipeline { baton, mut results } =
-            serde_json::from_str(&quote_numbers(text)).map_err(malformed)?;
+            serde_json::from_str(&quote_infinity(text)).map_err(malformed)?;
         let is_autocommit = results.pop().and_then(|last| last.response?.is_autocommit);
         let is_autocommit = is_autocommit.ok_or_else(|| malformed("is_autocommit is missing"))?;
         let result = match results.pop() {
@@ -204,7 +262,7 @@ impl Reply {
                 let result = response.and_then(|response| response.result);
                 Ok(result
                     .ok_or_else(|| malformed("the result is missing"))?
-                    .decode()?)
+                    .into_rows())
             }
         };
         Ok(Self {
@@ -215,24 +273,15 @@ impl Reply {
     }
 }
 
-/// Turns each number in a JSON text into a string. `serde_json` rejects `1e999`, which is how Hrana
-/// writes infinity, and doesn't always parse other numbers to the nearest float.
-fn quote_numbers(json: &str) -> String {
-    let mut out = String::with_capacity(json.len());
-    let (mut in_string, mut is_escaped, mut in_number) = (false, false, false);
-    for letter in json.chars() {
-        let is_number = !in_string
-            && (matches!(letter, '0'..='9' | '-')
-                || (in_number && matches!(letter, '.' | 'e' | 'E' | '+')));
-        if is_number != in_number {
-            out.push('"');
-        }
-        in_number = is_number;
-        in_string ^= letter == '"' && !is_escaped;
-        is_escaped = letter == '\\' && !is_escaped;
-        out.push(letter);
+/// Turns `1e999`, which is how a node writes infinity and which `serde_json` rejects, into a
+/// string. The pattern can't occur within a string, because its quote would be escaped there.
+fn quote_infinity(json: &str) -> Cow<'_, str> {
+    if !json.contains("1e999") {
+        return json.into();
     }
-    out
+    let json = json.replace(r#"value":1e999"#, r#"value":"1e999""#);
+    json.replace(r#"value":-1e999"#, r#"value":"-1e999""#)
+        .into()
 }
 
 #[cfg(test)]
@@ -278,13 +327,16 @@ mod tests {
     fn every_type_of_value_is_decoded() {
         let row = parse_row(
             r#"{"type":"null"},{"type":"integer","value":"-9223372036854775808"},
-            {"type":"float","value":-1e999},{"type":"blob","base64":"Qf8"}"#,
+            {"type":"float","value":-1e999},{"type":"blob","base64":"Qf8"},
+            {"type":"float","value":2},{"type":"text","value":"\"value\":1e999"}"#,
         );
         let expected = [
             Value::Null,
             Value::Integer(i64::MIN),
             Value::Real(f64::NEG_INFINITY),
             Value::Blob(vec![0x41, 0xff]),
+            Value::Real(2.0),
+            Value::Text(r#""value":1e999"#.to_owned()),
         ];
         assert_eq!(row.unwrap(), expected);
         let invalid = parse_row(r#"{"type":"integer","value":"x"}"#);
