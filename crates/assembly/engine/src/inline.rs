@@ -20,8 +20,8 @@ thread_local! {
 static OCCUPIED: AtomicUsize = AtomicUsize::new(0);
 
 /// Declares that the calling thread only serves clients, and that its runtime stays responsive
-/// while the thread is blocked. Statements of locking transactions that are usually short then run
-/// on this thread, which is faster. Never call this on a runtime that also runs Raft.
+/// while the thread is blocked. Statements of transactions that are usually short then run on this
+/// thread, which is faster. Never call this on a runtime that also runs Raft.
 pub fn mark_client_thread() {
     IS_CLIENT_THREAD.set(true);
 }

@@ -349,6 +349,12 @@ pub enum SessionKind {
     /// The session runs on this node, and never blocks other writers. Its writes are private until
     /// COMMIT, which fails with [`WriteError::Conflict`] if the results that it saw have changed.
     Optimistic,
+    /// Like `Optimistic`, for a session that isn't expected to write to the database. If it commits
+    /// without doing so, the node may keep its TEMP objects for one later session.
+    ///
+    /// With the ID of such a session, the new one begins with those objects, or isn't opened and
+    /// fails with [`SessionError::NotFound`]. If it writes to the database, its COMMIT conflicts.
+    Temporary(Option<SessionId>),
 }
 
 /// Options for [`Sessions::open`]. Only `session` is sent to other nodes.

@@ -96,8 +96,8 @@ pub use sqlrep_vfs::ConnectionCounters;
 pub use text::makes_temporary;
 pub use value::Value;
 pub use writer::{
-    Counters, Draft, ExecutionContext, OpenTransaction, SharedOutcome, TransactionReply, Writer,
-    uses_fail,
+    Counters, Draft, ExecutionContext, IdleDraft, OpenTransaction, SharedOutcome, TransactionReply,
+    Writer, uses_fail,
 };
 
 use classify_error::{Halt, reject};

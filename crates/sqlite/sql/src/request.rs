@@ -3,7 +3,11 @@
 use crate::control::{codec, text_bytes, unenforced_drop};
 use crate::{Replay, Rules, SqlSettings, Value, outline};
 use serde::{Deserialize, Serialize};
+use sqlrep_lexer::{StatementKind, classify};
 use std::time::Duration;
+
+/// Maximum length of an INSERT whose literal values hardly affect its run time.
+const SMALL_INSERT_BYTES_MAX: usize = 4096;
 
 /// A bound value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,6 +46,27 @@ impl Statement {
     #[must_use]
     pub fn text(sql: impl Into<String>) -> Self {
         Self::new(sql, Vec::new())
+    }
+
+    /// Returns the part of the text that determines how long it runs. That is all of it, except for
+    /// the literal values of a small INSERT, which a script has in place of parameters.
+    #[must_use]
+    pub fn significant_text(&self) -> &str {
+        let (kind, mut tokens) = classify(&self.sql);
+        if kind != StatementKind::Insert || self.sql.len() > SMALL_INSERT_BYTES_MAX {
+            return &self.sql;
+        }
+        let is_literal = |token: &str| {
+            matches!(token.as_bytes(), [b'0'..=b'9' | b'\'', ..] | [b'x' | b'X'])
+                || matches!(token, "(" | ")" | "," | "." | "-" | "+" | ";")
+                || token.eq_ignore_ascii_case("NULL")
+        };
+        match tokens.find(|token| token.eq_ignore_ascii_case("VALUES")) {
+            Some(values) if tokens.all(is_literal) => {
+                &self.sql[..values.as_ptr().addr() - self.sql.as_ptr().addr()]
+            }
+            _ => &self.sql,
+        }
     }
 
     /// Returns the size of the text and the parameters in bytes.
@@ -166,4 +191,26 @@ pub enum Begin {
     Immediate,
     /// A read-only transaction on a pinned version.
     Read,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_literal_values_of_a_small_insert_are_insignificant() {
+        let literals = Statement::text("insert into t values (-1.5, 'a)', x'00'), (NULL, 2, 3);");
+        assert_eq!(literals.significant_text(), "insert into t ");
+        let large = format!("INSERT INTO t VALUES ('{}')", "x".repeat(5000));
+        for sql in [
+            "INSERT INTO t VALUES (zeroblob(9))",
+            "INSERT INTO t VALUES ((SELECT 1))",
+            "INSERT INTO t VALUES (1); DELETE FROM t",
+            "INSERT INTO t SELECT 1",
+            "VALUES (1)",
+            &large,
+        ] {
+            assert_eq!(Statement::text(sql).significant_text(), sql);
+        }
+    }
 }

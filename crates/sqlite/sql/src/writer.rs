@@ -37,7 +37,7 @@ mod statement_reuse;
 mod statistics;
 mod temporary;
 
-pub use draft::Draft;
+pub use draft::{Draft, IdleDraft};
 pub use effect::uses_fail;
 pub use open_transaction::{OpenTransaction, TransactionReply};
 pub use shared::SharedOutcome;
@@ -152,6 +152,8 @@ struct WriterState {
     virtual_tables: Option<VirtualTables>,
     /// Whether TEMP tables, views or triggers may exist.
     temporary: bool,
+    /// The widest change of a schema that this connection may have made.
+    schema_change: SchemaChange,
     result_budget: ResultBudget,
     /// The byte allowance for result rows at the start of the request.
     result_bytes_given: u64,
@@ -172,6 +174,25 @@ struct WriterState {
     /// respectively.
     counters_set: (bool, bool),
     counter_source: CounterSource,
+}
+
+/// The schemas that statements have changed, whether or not they were committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum SchemaChange {
+    None,
+    Temporary,
+    Main,
+}
+
+impl SchemaChange {
+    const fn of(facts: &Facts) -> Self {
+        match facts.changes_schema {
+            _ if facts.procedure.is_some() => Self::Main,
+            true if facts.changes_only_temporary() => Self::Temporary,
+            true => Self::Main,
+            false => Self::None,
+        }
+    }
 }
 
 /// Flags that describe the statements of one SQL text.

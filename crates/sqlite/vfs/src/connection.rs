@@ -9,12 +9,12 @@ use crate::main_file::Role;
 use crate::memory_pool::MemoryPool;
 use crate::meter::{Allowance, Meter};
 use crate::observer::CommitObserver;
-use crate::page_source::PageSource;
+use crate::page_source::{NoPages, PageSource};
 use crate::reader::Reader;
 use crate::register::{MAIN_FILE, Registration};
 use crate::settings::Dialect;
 use crate::writer::Writer;
-use crate::{allocator, local_time, locale, math, nested_writes, pages, random, settings};
+use crate::{allocator, file, local_time, locale, math, nested_writes, pages, random, settings};
 use rusqlite::{InterruptHandle, OpenFlags};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_store::{Pin, Store, StoreError, Version};
@@ -215,13 +215,33 @@ impl Connection {
         self.context.meter()
     }
 
-    /// Reserves this connection's memory from `pool`. Call this only once.
+    /// Discards the commits of a private connection, and moves it to `pin`, or else to an empty
+    /// database. Returns false and has no effect if it isn't private, or is in a transaction.
+    ///
+    /// SQLite validates its caches by the change counter and the schema cookie, and a private
+    /// commit gives them the same values as a real one. The connection must therefore read from its
+    /// old version again before it reads from another, which must be of the same generation.
+    #[must_use]
+    pub fn rebase(&mut self, pin: Option<Arc<Pin>>) -> bool {
+        let pages: Arc<dyn PageSource> = match pin {
+            Some(pin) => pin,
+            None => Arc::new(NoPages),
+        };
+        file::main_file(&mut self.sqlite).is_some_and(|main| main.rebase(pages))
+    }
+
+    /// Reserves this connection's memory from `pool`, which must be the same in every call.
     ///
     /// Whether a statement fails then depends on other connections, so a connection that applies
     /// log entries must not join a pool.
     pub fn join_pool(&self, pool: &Arc<MemoryPool>) {
         self.context.budget().join_pool(pool.clone());
         self.meter().join_pool(pool.clone(), self.allowance);
+    }
+
+    /// Stops reserving SQLite's memory, until [`join_pool`](Self::join_pool) is called again.
+    pub fn leave_pool(&self) {
+        self.meter().leave_pool();
     }
 
     /// Flushes the statement cache if the connection has grown by several MiB, and returns whether

@@ -134,14 +134,38 @@ unsafe fn attach<F>(
 ///
 /// # Safety
 ///
-/// The I/O method contract must hold, and the reference must not outlive the current call from
-/// SQLite.
+/// The I/O method contract must hold, and the reference must end before the next call from SQLite.
 unsafe fn open_file<'call, F>(file: *mut ffi::sqlite3_file) -> &'call mut F {
     // SAFETY: only files that `attach` initialized with an `F` have these methods, and `attach`
     // wrote a complete handle.
     let inner = unsafe { (*file.cast::<Handle<F>>()).inner };
     // SAFETY: `inner` lives until `xClose`, and no other call on this file runs concurrently.
     unsafe { &mut *inner }
+}
+
+/// Returns the main file of a connection, unless it belongs to another VFS.
+pub(crate) fn main_file(sqlite: &mut rusqlite::Connection) -> Option<&mut MainFile> {
+    let mut file = std::ptr::null_mut::<ffi::sqlite3_file>();
+    let out = (&raw mut file).cast::<c_void>();
+    // SAFETY: the handle is only used for the call below, while `sqlite` is borrowed.
+    let handle = unsafe { sqlite.handle() };
+    // SAFETY: `handle` is an open connection, and `out` is valid for writing a pointer.
+    let code = unsafe {
+        ffi::sqlite3_file_control(
+            handle,
+            c"main".as_ptr(),
+            ffi::SQLITE_FCNTL_FILE_POINTER,
+            out,
+        )
+    };
+    // SAFETY: SQLite's file object lives as long as its connection.
+    let methods = unsafe { file.as_ref() }?.pMethods;
+    if code != ffi::SQLITE_OK || !std::ptr::eq(methods, &raw const MAIN) {
+        return None;
+    }
+    // SAFETY: a file with these methods is an open `MainFile`. SQLite can't call them while the
+    // connection is borrowed exclusively.
+    Some(unsafe { open_file(file) })
 }
 
 /// Runs a method and keeps a panic from unwinding into C. After a panic, every call returns

@@ -4,6 +4,7 @@
 use crate::code::Code;
 use crate::context::Context;
 use crate::file::OpenFile;
+use crate::page_source::PageSource;
 use crate::reader::Reader;
 use crate::writer::Writer;
 use rusqlite::ffi;
@@ -58,6 +59,14 @@ impl MainFile {
         let index = u32::try_from(offset / page_bytes).ok()?;
         let page = PageNumber::new(index.checked_add(1)?)?;
         Some((page, usize::try_from(offset % page_bytes).ok()?))
+    }
+
+    /// See [`Connection::rebase`](crate::Connection::rebase).
+    pub(crate) fn rebase(&mut self, pages: Arc<dyn PageSource>) -> bool {
+        match &mut self.role {
+            Role::Writer(writer) if self.lock == ffi::SQLITE_LOCK_NONE => writer.rebase(pages),
+            _ => false,
+        }
     }
 
     /// Handles `FCNTL_SYNC`: all pages are written, but the file is not truncated yet.

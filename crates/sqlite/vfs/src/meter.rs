@@ -194,6 +194,10 @@ impl Meter {
         self.update(|limits| limits.reservation = Some(reservation));
     }
 
+    pub(crate) fn leave_pool(&self) {
+        self.update(|limits| limits.reservation = None);
+    }
+
     /// Adjusts the reservation after a request. Returns whether caches should be released.
     pub(crate) fn settle(&self) -> bool {
         let held = self.held();

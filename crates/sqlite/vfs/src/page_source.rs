@@ -27,6 +27,19 @@ impl PageSource for Pin {
     }
 }
 
+/// An empty database, which keeps no version of the store alive.
+pub(crate) struct NoPages;
+
+impl PageSource for NoPages {
+    fn page_count(&self) -> PageCount {
+        PageCount(0)
+    }
+
+    fn read_page(&self, page: PageNumber, _: usize, _: &mut [u8]) -> Result<(), StoreError> {
+        unreachable!("page {page} is not within an empty database")
+    }
+}
+
 /// Reads a page for SQLite. A page past the end is a short read.
 pub(crate) fn read_from(
     source: &dyn PageSource,

@@ -73,6 +73,17 @@ impl Writer {
         }
     }
 
+    /// Moves a private writer to other pages, and discards its changes. Returns false for any other
+    /// writer.
+    pub(crate) fn rebase(&mut self, pages: Arc<dyn PageSource>) -> bool {
+        let Base::Private { source, overlay } = &mut self.base else {
+            return false;
+        };
+        std::mem::replace(overlay, Layer::over(pages.page_count())).release(&mut self.images);
+        *source = pages;
+        true
+    }
+
     /// Called when SQLite acquires the SHARED lock.
     pub(crate) fn lock_shared(&mut self, context: &Context) {
         if let Base::Newest { locked } = &mut self.base {

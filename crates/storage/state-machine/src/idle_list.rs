@@ -1,8 +1,10 @@
-//! Keeps the most recently used connections of all named databases, up to a total size.
+//! Keeps the most recently used connections of several databases, up to a total size.
 
 use std::collections::BTreeMap;
 
-pub(crate) struct IdleList<C> {
+/// Idle connections, each of which has an owner.
+#[derive(Debug)]
+pub struct IdleList<C> {
     /// Each connection and its size, by its owner and its sequence number.
     connections: BTreeMap<(u64, u64), (C, u64)>,
     /// The owner of each sequence number.
@@ -15,7 +17,9 @@ pub(crate) struct IdleList<C> {
 }
 
 impl<C> IdleList<C> {
-    pub(crate) const fn new(bytes_max: u64, count_min: usize) -> Self {
+    /// Creates an empty list.
+    #[must_use]
+    pub const fn new(bytes_max: u64, count_min: usize) -> Self {
         Self {
             connections: BTreeMap::new(),
             order: BTreeMap::new(),
@@ -27,7 +31,7 @@ impl<C> IdleList<C> {
     }
 
     /// Returns an owner that no connection has yet.
-    pub(crate) const fn new_owner(&mut self) -> u64 {
+    pub const fn new_owner(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
@@ -40,16 +44,19 @@ impl<C> IdleList<C> {
     }
 
     /// Removes the connection that `owner` has used last.
-    pub(crate) fn take(&mut self, owner: u64) -> Option<C> {
-        let (&key, _) = self
-            .connections
-            .range((owner, 0)..=(owner, u64::MAX))
-            .next_back()?;
+    pub fn take(&mut self, owner: u64) -> Option<C> {
+        self.take_if(owner, |_| true)
+    }
+
+    /// Like [`take`](Self::take), among the connections that are `wanted`.
+    pub fn take_if(&mut self, owner: u64, wanted: impl Fn(&C) -> bool) -> Option<C> {
+        let mut own = self.connections.range((owner, 0)..=(owner, u64::MAX));
+        let (&key, _) = own.rfind(|(_, (connection, _))| wanted(connection))?;
         self.remove(key)
     }
 
     /// Adds a connection, and returns those that no longer fit.
-    pub(crate) fn put(&mut self, owner: u64, connection: C, bytes: u64) -> Vec<C> {
+    pub fn put(&mut self, owner: u64, connection: C, bytes: u64) -> Vec<C> {
         self.next += 1;
         self.connections
             .insert((owner, self.next), (connection, bytes));

@@ -1,12 +1,12 @@
-//! Decides which statements of a locking transaction run inline on the caller's thread. All other
-//! writers wait during a transaction, so two thread switches per statement limit the throughput.
+//! Decides which statements of a transaction run inline on the caller's thread. Two thread switches
+//! cost more than a typical statement, and all other writers wait during a locking transaction.
 //!
 //! A text runs inline once it has run within [`SHORT`]. Unlike a query, a write can't be
 //! interrupted and retried, so a run that turns out to be slow blocks its thread until it ends. The
 //! write therefore counts against the limit on inline queries, which keeps one thread free.
 
 use crate::inline_read::{InlineReaders, ShortQueries};
-use sqlrep_sql::{Outcome, Reply, Request};
+use sqlrep_sql::{Outcome, Reply, Request, Statement};
 use std::sync::Arc;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// Maximum run time of a request that may run inline the next time.
 const SHORT: Duration = Duration::from_micros(500);
 
-/// The statements that may run inline in a locking transaction.
+/// The statements that may run inline in a transaction.
 pub struct InlineWrites {
     short: ShortQueries,
     readers: Arc<InlineReaders>,
@@ -28,8 +28,8 @@ impl RequestText {
     /// Hashes the texts of `request`.
     #[must_use]
     pub fn of(request: &Request) -> Self {
-        let texts = request.statements.iter();
-        let hash = texts.fold(0, |hash, text| xxh3_64_with_seed(text.sql.as_bytes(), hash));
+        let texts = request.statements.iter().map(Statement::significant_text);
+        let hash = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
         Self(hash.max(1))
     }
 }
@@ -39,23 +39,28 @@ impl InlineWrites {
         Self { short, readers }
     }
 
-    /// Calls `run` with `request` if its `text` is known to be short, and fewer than
-    /// `concurrency_max` statements are running inline.
+    /// Returns whether the last request with this `text` was short.
+    #[must_use]
+    pub fn is_short(&self, text: RequestText) -> bool {
+        self.short.has(text.0)
+    }
+
+    /// Calls `run` with `work` if that `is_short`, and fewer than `concurrency_max` statements are
+    /// running inline.
     ///
     /// # Errors
     ///
-    /// Returns the request if a worker must run it.
-    pub fn run<T>(
+    /// Returns the work if a worker must run it.
+    pub fn run<W, T>(
         &self,
-        text: RequestText,
-        request: Request,
+        work: W,
+        is_short: bool,
         concurrency_max: usize,
-        run: impl FnOnce(Request) -> Result<T, Request>,
-    ) -> Result<T, Request> {
-        let is_short = self.short.has(text.0);
+        run: impl FnOnce(W) -> Result<T, W>,
+    ) -> Result<T, W> {
         match is_short.then(|| self.readers.free_reader(concurrency_max)) {
-            Some(Some(_slot)) => run(request),
-            _ => Err(request),
+            Some(Some(_slot)) => run(work),
+            _ => Err(work),
         }
     }
 

@@ -67,6 +67,7 @@ pub use checkpoint_stats::Checkpoints;
 pub use database::{DatabaseChunks, DatabaseImage};
 pub use error::ReplicaError;
 pub use execution_context::ContextGenerator;
+pub use idle_list::IdleList;
 pub use inline_write::{InlineWrites, RequestText};
 pub use memory_sink::{MemoryChangeSink, RecordedChanges};
 pub use mode::Mode;

@@ -58,7 +58,8 @@ impl SqlMemory {
     }
 
     /// Returns the limit on the idle readers of the named databases, and again on their writers.
-    pub(crate) fn idle_bytes_max(&self) -> u64 {
+    #[must_use]
+    pub fn idle_bytes_max(&self) -> u64 {
         IDLE_BYTES_MAX.min(self.pool.bytes_max() / 2)
     }
 

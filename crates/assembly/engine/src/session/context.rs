@@ -1,6 +1,8 @@
 //! The resources that a node's transactions share: the Raft member, the replica, and workers for
 //! blocking calls.
 
+use super::idle::{IdleConnections, IdleDrafts};
+use crate::inline::{Inline, inline_statements_max};
 use crate::job::awaited;
 use crate::machine::Member;
 use crate::requests::handle_read_failure;
@@ -29,6 +31,7 @@ pub struct SessionContext {
     /// The memory budget for the rows that queries and sessions read.
     pub(super) read_budget: Arc<MemoryBudget>,
     pub(super) inline_writes: InlineWrites,
+    pub(super) idle_drafts: IdleDrafts,
     pool: Arc<Pool>,
 }
 
@@ -64,6 +67,7 @@ impl SessionContext {
         storage: Storage,
         read_budget: Arc<MemoryBudget>,
         inline_writes: InlineWrites,
+        idle: &IdleConnections,
         pool: Arc<Pool>,
     ) -> Self {
         let env = storage.env().clone();
@@ -75,6 +79,7 @@ impl SessionContext {
             mode: storage.mode,
             read_budget,
             inline_writes,
+            idle_drafts: IdleDrafts::new(idle),
             pool,
         }
     }
@@ -121,6 +126,23 @@ impl SessionContext {
         let lost = |what: &str| SessionError::Ended(End::Failed(what.to_owned()));
         sent.map_err(|_| lost("too many session statements are queued"))?;
         receiver.await.map_err(|_| lost("the node is stopping"))
+    }
+
+    /// Runs `job` on this thread if it `is_short` and the thread may block, or else on a worker.
+    pub(super) async fn execute<T: Send + 'static, J: FnOnce() -> T + Send + 'static>(
+        &self,
+        is_short: bool,
+        job: J,
+    ) -> Result<T, SessionError> {
+        let run_inline = |job: J| match Inline::enter_client_thread() {
+            Some(_inline) => Ok(job()),
+            None => Err(job),
+        };
+        let inline = &self.inline_writes;
+        match inline.run(job, is_short, inline_statements_max(), run_inline) {
+            Ok(done) => Ok(done),
+            Err(job) => self.on_worker(job).await,
+        }
     }
 
     /// Converts a local failure into the error that ends the session, and takes the node out of

@@ -185,7 +185,8 @@ impl Transaction for LockingTransaction {
             Some(_inline) => writer.run_inline(request),
             None => Err(request),
         };
-        let ran = match inline.run(text, request, inline_statements_max(), run_inline) {
+        let is_short = inline.is_short(text);
+        let ran = match inline.run(request, is_short, inline_statements_max(), run_inline) {
             Ok(pending) => writer.finish(pending).await,
             Err(request) => writer.run(request).await,
         };

@@ -10,8 +10,8 @@
 //!
 //! The registry finds a session's task, and remembers for a while why a session ended. The task
 //! owns the transaction and enforces the idle and total timeouts. Calls reach it one at a time
-//! through a short queue. SQLite runs on the workers of [`SessionContext`], never on the async
-//! runtime.
+//! through a short queue. SQLite runs on the workers of [`SessionContext`], except for short work
+//! on a thread that only serves clients.
 //!
 //! # Invariants
 //!
@@ -21,6 +21,7 @@
 
 mod context;
 mod dedup;
+mod idle;
 mod lock;
 mod locking;
 mod open;
@@ -34,6 +35,7 @@ mod task;
 mod transaction;
 
 pub use context::SessionContext;
+pub use idle::IdleConnections;
 pub use open::SessionOpener;
 pub use resolve_commit::{Recorded, settle};
 pub use routing::SessionRouter;

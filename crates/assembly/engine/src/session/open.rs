@@ -29,6 +29,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 enum Concurrency {
     /// The session writes to a private copy until it commits.
     Optimistic,
+    /// Like `Optimistic`, with the TEMP objects of this earlier session, if any.
+    Temporary(Option<SessionId>),
     /// The session locks the leader's writer.
     Locking(Option<WriterWait>),
 }
@@ -75,6 +77,9 @@ impl SessionOpener {
             (Concurrency::Optimistic, _, false) => {
                 Box::new(OptimisticTransaction::deferred(context, options))
             }
+            (Concurrency::Temporary(earlier), ..) => {
+                Box::new(OptimisticTransaction::temporary(context, options, earlier).await?)
+            }
             (Concurrency::Locking(wait), Mode::Page, true) => {
                 Box::new(LockingTransaction::immediate(context, options, wait).await?)
             }
@@ -112,6 +117,17 @@ impl SessionOpener {
     ) -> Result<SessionId, SessionError> {
         self.gate.admit_session(options).await?;
         self.open_locally(options, Concurrency::Optimistic).await
+    }
+
+    /// Opens a session of the kind [`Temporary`](sqlrep_service::SessionKind::Temporary).
+    pub async fn open_temporary(
+        &self,
+        options: &SessionOptions,
+        earlier: Option<SessionId>,
+    ) -> Result<SessionId, SessionError> {
+        self.gate.admit_session(options).await?;
+        self.open_locally(options, Concurrency::Temporary(earlier))
+            .await
     }
 
     /// Opens a session that may lock the writer on this node, which must be the leader.

@@ -2,7 +2,7 @@
 //! sessions).
 //!
 //! ```text
-//!   begin     ─► pin a version and open a private writer on it (deferred: at the first statement)
+//!   begin     ─► pin a version and put a private writer on it (deferred: at the first statement)
 //!   statement ─► runs privately; its text, time, seed and result digest are recorded
 //!   commit    ─► all statements are replayed as one request: same results, or a conflict
 //! ```
@@ -16,15 +16,27 @@ use crate::machine::{last_stamp, replay_rules};
 use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
-use sqlrep_service::{Committed, End, SessionError, SessionOptions};
-use sqlrep_sql::{Draft, Reply, Request, SqlFailure, Stop, TransactionReply};
-use sqlrep_state_machine::ContextGenerator;
+use sqlrep_service::{Committed, End, SessionError, SessionId, SessionOptions};
+use sqlrep_sql::{Draft, IdleDraft, Reply, Request, SqlFailure, Stop, TransactionReply};
+use sqlrep_state_machine::{ContextGenerator, RequestText};
 use std::sync::Arc;
+
+/// Maximum number of short statements whose private COMMIT counts as short too.
+const SHORT_COMMIT_TEXTS_MAX: usize = 32;
 
 pub(super) struct OptimisticTransaction {
     context: Arc<SessionContext>,
     options: SessionOptions,
     state: State,
+    temporary: Option<Temporary>,
+}
+
+/// The state of a session whose TEMP objects stay on this node.
+#[derive(Clone, Copy)]
+struct Temporary {
+    id: Option<SessionId>,
+    /// Whether the session began with TEMP objects, which a replay would lack.
+    has_inherited: bool,
 }
 
 enum State {
@@ -39,6 +51,8 @@ struct Open {
     draft: Draft,
     contexts: ContextGenerator,
     version: Version,
+    /// Whether all statements were short.
+    is_short: bool,
 }
 
 /// Stops the statement when its caller stops waiting.
@@ -76,6 +90,7 @@ impl OptimisticTransaction {
             context,
             options,
             state: State::Deferred,
+            temporary: None,
         }
     }
 
@@ -84,11 +99,27 @@ impl OptimisticTransaction {
         context: Arc<SessionContext>,
         options: SessionOptions,
     ) -> Result<Self, SessionError> {
-        let state = State::Open(open(&context, &options).await?);
+        let mut begun = Self::deferred(context, options);
+        begun.state = State::Open(begun.take_open().await?);
+        Ok(begun)
+    }
+
+    /// Begins a transaction that has the TEMP objects of the `earlier` session, and leaves its own.
+    pub(super) async fn temporary(
+        context: Arc<SessionContext>,
+        options: SessionOptions,
+        earlier: Option<SessionId>,
+    ) -> Result<Self, SessionError> {
+        let state = State::Open(open(&context, &options, earlier).await?);
+        let temporary = Temporary {
+            id: None,
+            has_inherited: earlier.is_some(),
+        };
         Ok(Self {
             context,
             options,
             state,
+            temporary: Some(temporary),
         })
     }
 
@@ -102,8 +133,14 @@ impl OptimisticTransaction {
         self.context.check_trusted().await?;
         let open = self.take_open().await?;
         let at = open.version.index();
-        let request = match self.context.on_worker(move || commit(open)).await? {
+        let is_short = open.is_short && open.draft.texts() <= SHORT_COMMIT_TEXTS_MAX;
+        let (context, id) = (self.context.clone(), self.temporary.and_then(|it| it.id));
+        let job = move || commit(&context, open, id);
+        let request = match self.context.execute(is_short, job).await? {
             LocalCommit::Nothing => None,
+            LocalCommit::Proposal(_) if self.temporary.is_some_and(|it| it.has_inherited) => {
+                return Err(WriteError::Conflict.into());
+            }
             LocalCommit::Proposal(request) => Some(*request),
             LocalCommit::StillOpen(open, error) => {
                 self.state = State::Open(open);
@@ -124,7 +161,7 @@ impl OptimisticTransaction {
     /// transaction stays deferred.
     async fn take_open(&mut self) -> Result<Box<Open>, SessionError> {
         if let State::Deferred = self.state {
-            return open(&self.context, &self.options).await;
+            return open(&self.context, &self.options, None).await;
         }
         match std::mem::replace(&mut self.state, State::Taken) {
             State::Open(open) => Ok(open),
@@ -153,28 +190,41 @@ impl OptimisticTransaction {
     }
 }
 
+impl Drop for OptimisticTransaction {
+    fn drop(&mut self) {
+        // Many clients end a transaction that has only read with ROLLBACK.
+        if let State::Open(open) = std::mem::replace(&mut self.state, State::Taken) {
+            self.context.idle_drafts.keep(open.draft, None);
+        }
+    }
+}
+
+/// Begins a transaction, with the TEMP objects of the `earlier` session if there is one.
 async fn open(
     context: &SessionContext,
     options: &SessionOptions,
+    earlier: Option<SessionId>,
 ) -> Result<Box<Open>, SessionError> {
+    let idle = context.idle_drafts.take(earlier);
+    if idle.is_none() && earlier.is_some() {
+        // The pin may cost a round trip to the leader.
+        return Err(SessionError::NotFound);
+    }
     let version = context.pin(options).await?;
     let last = last_stamp(context.mode, &version.pin.end().side.mode);
     let last = last.map_err(|error| over(End::Failed(error.to_string())))?;
     let rules = replay_rules(context.mode, &version.pin.end().side.mode);
     let rules = rules.map_err(|error| over(End::Failed(error.to_string())))?;
     let contexts = ContextGenerator::begin(&context.env, last);
-    let (store, env) = (context.replica.store().clone(), context.env.clone());
-    let (settings, pin) = (
-        context.shared_settings.get().sql.clone(),
-        version.pin.clone(),
-    );
-    let (mode, functions) = (context.mode, context.replica.functions().clone());
-    let begin = move || match mode {
-        Mode::Statement => Draft::begin(&store, &env, &settings, pin),
-        Mode::Page => Draft::lead(&store, &env, &settings, pin, &functions),
+    let resumed = match idle {
+        Some(idle) => resume(context, &version, idle).await?,
+        None => None,
     };
-    let begun = context.on_worker(begin).await?;
-    let draft = begun.map_err(|failure| context.failed(&version, failure))?;
+    let draft = match (resumed, earlier) {
+        (Some(draft), _) => draft,
+        (None, Some(_)) => return Err(SessionError::NotFound),
+        (None, None) => connect(context, &version).await?,
+    };
     let memory = context.replica.sql_memory();
     let draft = draft.with_memory(memory.write_limit(), memory.pool());
     let draft = draft.replayed_under(rules);
@@ -182,7 +232,33 @@ async fn open(
         draft,
         contexts,
         version,
+        is_short: true,
     }))
+}
+
+/// Begins a transaction on an idle connection. Returns `None` if the connection is outdated.
+async fn resume(
+    context: &SessionContext,
+    version: &Version,
+    idle: IdleDraft,
+) -> Result<Option<Draft>, SessionError> {
+    let (settings, pin) = (context.shared_settings.get(), version.pin.clone());
+    let resume = move || idle.resume(&settings.sql, pin);
+    let resumed = context.execute(true, resume).await?;
+    resumed.map_err(|failure| context.failed(version, failure))
+}
+
+/// Begins a transaction on a new connection.
+async fn connect(context: &SessionContext, version: &Version) -> Result<Draft, SessionError> {
+    let (store, env) = (context.replica.store().clone(), context.env.clone());
+    let (settings, pin) = (context.shared_settings.get(), version.pin.clone());
+    let (mode, functions) = (context.mode, context.replica.functions().clone());
+    let begin = move || match mode {
+        Mode::Statement => Draft::begin(&store, &env, &settings.sql, pin),
+        Mode::Page => Draft::lead(&store, &env, &settings.sql, pin, &functions),
+    };
+    let begun = context.on_worker(begin).await?;
+    begun.map_err(|failure| context.failed(version, failure))
 }
 
 /// Commits through the log, where the replay decides the outcome.
@@ -213,10 +289,18 @@ fn over(end: End) -> SessionError {
     SessionError::Ended(end)
 }
 
-fn commit(mut open: Box<Open>) -> LocalCommit {
+/// Commits on the private writer. The TEMP objects are kept under `id`, unless they depend on a
+/// replay that may fail.
+fn commit(context: &SessionContext, mut open: Box<Open>, id: Option<SessionId>) -> LocalCommit {
     match open.draft.commit() {
-        Ok(Ok(None)) => LocalCommit::Nothing,
-        Ok(Ok(Some(request))) => LocalCommit::Proposal(Box::new(request)),
+        Ok(Ok(None)) => {
+            context.idle_drafts.keep(open.draft, id);
+            LocalCommit::Nothing
+        }
+        Ok(Ok(Some(request))) => {
+            context.idle_drafts.keep(open.draft, None);
+            LocalCommit::Proposal(Box::new(request))
+        }
         Ok(Err(error)) if open.draft.is_open() => LocalCommit::StillOpen(open, error),
         Ok(Err(error)) => LocalCommit::Over(error),
         Err(failure) => LocalCommit::Failed(open.version, failure),
@@ -234,11 +318,14 @@ impl Transaction for OptimisticTransaction {
         }
         self.state = State::Taken;
         let mut stop = StopOnDrop(Some(open.draft.stop_token()));
+        let (inline, text) = (&self.context.inline_writes, RequestText::of(&request));
         let job = move || (open.draft.run(&request, || open.contexts.generate()), open);
-        let (ran, open) = self.context.on_worker(job).await?;
+        let (ran, mut open) = self.context.execute(inline.is_short(text), job).await?;
         stop.0.take();
         match ran {
             Ok(TransactionReply { reply, open: true }) => {
+                inline.learn(text, &reply);
+                open.is_short &= inline.is_short(text);
                 self.state = State::Open(open);
                 Ok(RunResult { reply, over: None })
             }
@@ -257,6 +344,12 @@ impl Transaction for OptimisticTransaction {
                 request: Some(request),
                 ..
             } => propose(&self.context, request, key).await,
+        }
+    }
+
+    fn set_id(&mut self, id: SessionId) {
+        if let Some(temporary) = &mut self.temporary {
+            temporary.id = Some(id);
         }
     }
 }

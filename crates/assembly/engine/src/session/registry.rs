@@ -135,11 +135,12 @@ impl Registry {
     pub(super) fn spawn(
         self: &Arc<Self>,
         slot: Slot,
-        transaction: Box<dyn Transaction>,
+        mut transaction: Box<dyn Transaction>,
         options: &SessionOptions,
     ) -> SessionId {
         let secret = || u128::from(self.env.entropy.next());
         let id = SessionId::new(self.owner, secret() << 64 | secret());
+        transaction.set_id(id);
         let (sender, calls) = mpsc::channel(CALLS_MAX);
         let shown = OpenSession {
             id,

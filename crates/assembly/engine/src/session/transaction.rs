@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use sqlrep_core::{IdempotencyKey, Retry, WriteError};
-use sqlrep_service::{Committed, End, SessionError};
+use sqlrep_service::{Committed, End, SessionError, SessionId};
 use sqlrep_sql::{Reply, Request};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -26,6 +26,9 @@ pub(super) trait Transaction: Send {
     /// Commits the transaction, recording `key` as its idempotency key. Only [`SessionError::Open`]
     /// leaves the transaction open.
     async fn commit(&mut self, key: Option<IdempotencyKey>) -> Result<Committed, SessionError>;
+
+    /// Receives the ID of the transaction's session, before the first call.
+    fn set_id(&mut self, _id: SessionId) {}
 
     /// Returns a flag that is set once the transaction holds the cluster's writer.
     fn holds_writer(&self) -> Arc<AtomicBool> {

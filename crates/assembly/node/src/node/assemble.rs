@@ -16,7 +16,7 @@ use sqlrep_engine::activity::Tracker;
 use sqlrep_engine::lazy_worker::LazyWorker;
 use sqlrep_engine::peer::{AdvertisedAddresses, Description, Peers};
 use sqlrep_engine::requests::InitialDataGate;
-use sqlrep_engine::session::{SessionContext, SessionRouter};
+use sqlrep_engine::session::{IdleConnections, SessionContext, SessionRouter};
 use sqlrep_engine::storage::Storage;
 use sqlrep_engine::tasks::Tasks;
 use sqlrep_env::MemoryBudget;
@@ -141,6 +141,7 @@ fn factory(
         gate,
         router,
         session_workers: SessionContext::start_pool(&opened.env),
+        idle_connections: IdleConnections::new(opened.replica.sql_memory()),
         read_budget: MemoryBudget::new(
             usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX),
         ),

@@ -170,6 +170,9 @@ impl Sessions for DatabaseService {
                     self.sessions.open_locking(session, Some(wait)).await
                 }
                 SessionKind::Optimistic => self.sessions.open_optimistic(&session).await,
+                SessionKind::Temporary(earlier) => {
+                    self.sessions.open_temporary(&session, earlier).await
+                }
             }
         };
 

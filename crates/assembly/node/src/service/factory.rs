@@ -4,7 +4,7 @@ use super::database::DatabaseService;
 use crate::files::{Downloads, LoadTurns, Loads, ScratchSpace, Slots, Vacuum};
 use sqlrep_engine::peer::Peers;
 use sqlrep_engine::requests::{InitialDataGate, Queries, Writes};
-use sqlrep_engine::session::{SessionContext, SessionOpener, SessionRouter};
+use sqlrep_engine::session::{IdleConnections, SessionContext, SessionOpener, SessionRouter};
 use sqlrep_engine::storage::Storage;
 use sqlrep_env::{Latency, MemoryBudget, Pool};
 use sqlrep_state_machine::Readers;
@@ -15,6 +15,7 @@ pub(crate) struct DatabaseFactory {
     pub(crate) gate: Arc<InitialDataGate>,
     pub(crate) router: SessionRouter,
     pub(crate) session_workers: Arc<Pool>,
+    pub(crate) idle_connections: IdleConnections,
     pub(crate) read_budget: Arc<MemoryBudget>,
     pub(crate) scratch: ScratchSpace,
     pub(crate) export_slots: Slots,
@@ -41,6 +42,7 @@ impl DatabaseFactory {
             storage.clone(),
             budget.clone(),
             readers.inline_writes(&storage.replica),
+            &self.idle_connections,
             self.session_workers.clone(),
         );
         let queries = Arc::new(Queries::new(

@@ -289,7 +289,10 @@ impl Sessions for Mock {
         self.open_session(match options.kind {
             SessionKind::Locking => Call::Open(options.session),
             SessionKind::Writer(wait) => Call::OpenWriter(options.session, wait),
-            SessionKind::Optimistic => Call::OpenPrivate(options.session),
+            SessionKind::Optimistic | SessionKind::Temporary(None) => {
+                Call::OpenPrivate(options.session)
+            }
+            SessionKind::Temporary(Some(_)) => return Err(SessionError::NotFound),
         })
     }
 

@@ -11,6 +11,10 @@
 //!
 //! Invariant: replaying the recorded statements on the pinned version produces the recorded digest.
 
+mod idle;
+
+pub use idle::IdleDraft;
+
 use super::replay::TextResult;
 use super::{Counters, ExecutionContext, OpenTransaction, TransactionReply, Writer};
 use crate::budget::Stop;
@@ -30,11 +34,19 @@ use std::sync::Arc;
 /// An optimistic transaction that has not been written to the log yet.
 pub struct Draft {
     writer: Writer,
+    base: Base,
     transaction: OpenTransaction,
+    is_committed: bool,
     record: Record,
     stop: Stop,
     /// The oldest rules under which the replay may run.
     replay_rules: Rules,
+}
+
+/// The version on which the transaction runs.
+struct Base {
+    pin: Arc<Pin>,
+    schema_cookie: i32,
 }
 
 /// The record of the transaction that is proposed at commit.
@@ -70,9 +82,9 @@ impl Draft {
         pin: Arc<Pin>,
     ) -> Result<Self, SqlFailure> {
         settings.check()?;
-        let private = (Kind::Private(pin), Role::Writer);
+        let private = (Kind::Private(pin.clone()), Role::Writer);
         let writer = Writer::open_kind(store, env, settings, private, Stop::default())?;
-        Self::of(writer)
+        Self::of(writer, pin)
     }
 
     /// Begins a transaction on `pin` in page mode, with application-defined functions.
@@ -88,15 +100,16 @@ impl Draft {
         functions: &Functions,
     ) -> Result<Self, SqlFailure> {
         settings.check()?;
-        let private = (Kind::Private(pin), Role::Leader);
+        let private = (Kind::Private(pin.clone()), Role::Leader);
         let writer = Writer::open_kind(store, env, settings, private, Stop::default())?;
-        Self::of(writer.with_functions(functions)?)
+        Self::of(writer.with_functions(functions)?, pin)
     }
 
-    fn of(mut writer: Writer) -> Result<Self, SqlFailure> {
+    fn of(mut writer: Writer, pin: Arc<Pin>) -> Result<Self, SqlFailure> {
         writer.state.drops.is_disabled = true;
         let stop = Stop::default();
         let transaction = OpenTransaction::begin(&mut writer, stop.clone())?;
+        let schema_cookie = writer.read_schema_cookie()?;
         let request = Request {
             transaction: true,
             shape: Shape::Request,
@@ -108,7 +121,9 @@ impl Draft {
         };
         Ok(Self {
             writer,
+            base: Base { pin, schema_cookie },
             transaction,
+            is_committed: false,
             record,
             stop,
             replay_rules: Rules::default(),
@@ -215,9 +230,9 @@ impl Draft {
         if let Err(error) = self.transaction.commit(&mut self.writer, &mut ignored)? {
             return Ok(Err(error));
         }
+        self.is_committed = true;
         // BEGIN IMMEDIATE itself creates the first page of an empty database.
-        let kind = &self.writer.parameters.kind;
-        let was_empty = matches!(kind, Kind::Private(pin) if pin.end().pages.0 == 0);
+        let was_empty = self.base.pin.end().pages.0 == 0;
         let changed = self.writer.connection.take_pages_committed() > u64::from(was_empty);
         // A write that changed nothing on the pinned version must still be validated.
         if !changed && !self.record.wrote {

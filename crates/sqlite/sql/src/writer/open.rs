@@ -279,6 +279,7 @@ impl WriterState {
             obstacles: None,
             virtual_tables: None,
             temporary: false,
+            schema_change: super::SchemaChange::None,
             result_budget: ResultBudget {
                 rows: 0,
                 bytes: 0,

@@ -261,7 +261,7 @@ impl OpenTransaction {
         writer.reopen(failure)
     }
 
-    fn end(&mut self, writer: &Writer) {
+    pub(super) fn end(&mut self, writer: &Writer) {
         self.open = false;
         writer.state.guard.enter_internal();
         writer.state.budget.set_transaction_stop(None);

@@ -1,7 +1,7 @@
 //! Executes one compiled statement on the writer, and checks it against the step budget, the result
 //! limit and the determinism rules.
 
-use super::{CounterSource, Counters, StatementCall, WriterState, written};
+use super::{CounterSource, Counters, SchemaChange, StatementCall, WriterState, written};
 use crate::classify_error::{Halt, reject};
 use crate::step::{self, Exceeded, StepError};
 use crate::vacuum::is_vacuum;
@@ -46,6 +46,7 @@ impl WriterState {
         }
         self.within_memory(connection, |_| call.arguments.bind(statement))?;
         self.temporary |= call.facts.temporary;
+        self.schema_change = self.schema_change.max(SchemaChange::of(call.facts));
         self.guard.enter_internal();
         let affected = self.prepare_drop(call)?;
         let is_within = self.shares || call.request.transaction;
@@ -63,6 +64,7 @@ impl WriterState {
         if has_nested_write {
             // A function of an extension may have created a virtual table.
             self.virtual_tables = None;
+            self.schema_change = SchemaChange::Main;
         }
         let function_wrote = reads && has_nested_write;
         self.flags.function_wrote |= function_wrote;

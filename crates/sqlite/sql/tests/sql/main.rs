@@ -15,6 +15,7 @@ mod explain;
 mod failures;
 mod fixture;
 mod foreign_keys;
+mod idle_drafts;
 mod internal_errors;
 mod memory;
 mod pragmas;

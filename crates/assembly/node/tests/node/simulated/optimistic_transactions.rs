@@ -197,6 +197,52 @@ fn call_that_exceeds_a_transaction_limit_is_rejected() {
     });
 }
 
+/// The node reuses connections, but only the ID of a session gives access to its TEMP objects.
+fn temp_objects_are_kept_for_one_session_that_names_their_creator() {
+    simulated(async || {
+        let mut world = World::with_size(52, 1);
+        let nodes = start_with_rows(&mut world).await;
+        let (node, database) = (&nodes[0], nodes[0].database());
+        let resume = async |earlier| {
+            let kind = SessionKind::Temporary(earlier);
+            let options = OpenOptions::new(SessionOptions::new(Begin::Deferred), kind);
+            database.open(options).await
+        };
+        let finds_table = async |session| {
+            let reply = run(node, session, &["SELECT * FROM own"]).await.unwrap();
+            matches!(reply.outcomes[..], [Outcome::Rows(_)])
+        };
+        let create = ["CREATE TEMP TABLE own AS SELECT 1"];
+        let (kept, plain) = (
+            resume(None).await.unwrap(),
+            open(node, Begin::Deferred).await,
+        );
+        for session in [kept, plain] {
+            run(node, session, &create).await.unwrap();
+            commit(node, session).await.unwrap();
+        }
+        assert_eq!(resume(Some(plain)).await, Err(SessionError::NotFound));
+        for other in [
+            resume(None).await.unwrap(),
+            open(node, Begin::Deferred).await,
+        ] {
+            assert!(!finds_table(other).await);
+            commit(node, other).await.unwrap();
+        }
+
+        let next = resume(Some(kept)).await.unwrap();
+        assert!(finds_table(next).await);
+        commit(node, next).await.unwrap();
+        assert_eq!(resume(Some(kept)).await, Err(SessionError::NotFound));
+
+        // The replay would lack the TEMP table.
+        let writer = resume(Some(next)).await.unwrap();
+        run(node, writer, &["DELETE FROM t"]).await.unwrap();
+        assert_eq!(commit(node, writer).await, Err(WriteError::Conflict.into()));
+        assert_eq!(resume(Some(writer)).await, Err(SessionError::NotFound));
+    });
+}
+
 /// A COMMIT that failed with a conflict is in the log under its key, just like a successful COMMIT.
 fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
     simulated(async || {
@@ -272,4 +318,5 @@ test_in_both_modes!(
     call_that_exceeds_a_transaction_limit_is_rejected,
     a_conflict_is_not_reported_as_committed_after_the_session_is_lost,
     only_one_session_commits_under_a_name,
+    temp_objects_are_kept_for_one_session_that_names_their_creator,
 );
