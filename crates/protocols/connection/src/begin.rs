@@ -73,6 +73,7 @@ impl Connection<'_> {
             return Ok(());
         };
         let (waits, read_only) = (open.waits, open.read_only || !self.may_write);
+        let is_implicit = open.is_implicit;
         let writes = writes && !read_only;
         // The lookup precedes the wait, so that it doesn't keep other writers waiting.
         if writes && waits && self.find_earlier_commit(false).await? {
@@ -100,8 +101,12 @@ impl Connection<'_> {
                 SessionKind::Writer(wait)
             }
             (true, false) => SessionKind::Locking,
+            (false, _) if is_implicit => {
+                SessionKind::Temporary(self.state.temp_tables.kept_by.take())
+            }
             (false, _) => SessionKind::Optimistic,
         };
+        let has_temp_tables = matches!(kind, SessionKind::Temporary(Some(_)));
         let options = OpenOptions {
             session: options,
             kind,
@@ -112,6 +117,7 @@ impl Connection<'_> {
             open.session = Some(session);
             open.read_only = read_only;
             open.fresh = !is_reader;
+            open.has_temp_tables = has_temp_tables;
         }
         Ok(())
     }

@@ -17,8 +17,8 @@
 //! # Invariants
 //!
 //! 1. A statement has the same result as on a SQLite connection, or fails with an explicit error.
-//! 2. Nodes store only a connection's open transaction. Any node can therefore resume a connection,
-//!    and a connection without a transaction never expires.
+//! 2. A connection depends on a node only for its open transaction. Any node can therefore resume a
+//!    connection, and a connection without a transaction never expires.
 //! 3. If the cluster aborts a transaction, all further statements fail until the client ends the
 //!    transaction too. No statement runs in autocommit mode by accident.
 //! 4. A [`Retryable`] request that is repeated from the same state, on any node, writes nothing
@@ -43,6 +43,7 @@ mod outgoing;
 mod output;
 mod pragmas;
 mod retry;
+mod session_token;
 mod state;
 mod temp_dump;
 mod temp_tables;

@@ -57,7 +57,7 @@ pub struct State {
 #[expect(clippy::struct_excessive_bools, reason = "a serialized format")]
 pub(crate) struct Transaction {
     /// The transaction's session, or `None` until a statement needs one.
-    #[serde(with = "token", skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::session_token", skip_serializing_if = "Option::is_none")]
     pub(crate) session: Option<SessionId>,
     /// Names of the open savepoints in lower case, outermost first.
     pub(crate) savepoints: Vec<String>,
@@ -83,6 +83,15 @@ pub(crate) struct Transaction {
     /// The value of a `PRAGMA foreign_keys` that arrived before the session was opened.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) foreign_keys: Option<bool>,
+    /// Whether the transaction is that of one autocommit statement, and ends within its request.
+    #[serde(skip)]
+    pub(crate) is_implicit: bool,
+    /// Whether the session began with the connection's TEMP objects.
+    #[serde(skip)]
+    pub(crate) has_temp_tables: bool,
+    /// The growth of `total_changes()`, if the transaction consists of one successful INSERT.
+    #[serde(skip)]
+    pub(crate) inserted: Option<usize>,
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -145,28 +154,5 @@ impl State {
     pub(crate) fn end_transaction(&mut self) {
         self.transaction = None;
         self.pragmas.defer_foreign_keys = false;
-    }
-}
-
-/// Serializes a session id as its token.
-mod token {
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-    use sqlrep_service::SessionId;
-
-    #[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
-    pub(super) fn serialize<S: Serializer>(
-        session: &Option<SessionId>,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        session.map(SessionId::token).serialize(serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Option<SessionId>, D::Error> {
-        let token = Option::<String>::deserialize(deserializer)?;
-        let session = token.map(|token| token.parse()).transpose();
-        session.map_err(D::Error::custom)
     }
 }

@@ -3,10 +3,13 @@
 //! Invariant: replaying a dump restores every value with its storage class, every rowid, and
 //! `sqlite_sequence`.
 
+mod append;
+
 use crate::classify::is;
 use crate::pragmas::set_flag;
 use serde::{Deserialize, Serialize};
 use sqlrep_lexer::{StatementKind, classify, quote, tokens, unquote};
+use sqlrep_service::SessionId;
 use sqlrep_sql::{Parameter, Statement, Value, makes_temporary};
 use std::fmt::Write;
 
@@ -43,10 +46,17 @@ pub(crate) struct TempTables {
     rows: Vec<(String, Vec<u64>)>,
     /// Definitions of the triggers, which must not fire while the tables are filled.
     triggers: Vec<String>,
+    /// The session that has left exactly these objects on its node, which may still have them.
+    #[serde(with = "crate::session_token", skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_by: Option<SessionId>,
+    /// The extent of each table, if the dump can be extended. It is left out of a saved state,
+    /// which takes as long to encode as a new dump.
+    #[serde(skip)]
+    extents: Option<Vec<append::Extent>>,
 }
 
 /// A TEMP table, index, view or trigger.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Object {
     kind: String,
     name: String,
@@ -138,13 +148,17 @@ pub(crate) fn is_within_limits(
 }
 
 impl Object {
-    /// Returns the quoted names of the stored columns, starting with the rowid if the table has one
-    /// that SQL can refer to.
-    fn stored_columns(&self) -> impl Iterator<Item = String> {
+    /// Returns a name for the rowid, if the table has one that SQL can refer to.
+    fn rowid(&self) -> Option<&'static str> {
         let is_free = |alias: &&str| !self.columns.iter().any(|(name, _)| is(name, alias));
         let rowid = ["rowid", "_rowid_", "oid"].into_iter().find(is_free);
-        let rowid = rowid.filter(|_| self.has_rowid()).map(str::to_owned);
+        rowid.filter(|_| self.has_rowid())
+    }
+
+    /// Returns the quoted names of the stored columns, starting with any [`rowid`](Self::rowid).
+    fn stored_columns(&self) -> impl Iterator<Item = String> {
         let stored = self.columns.iter().filter(|(_, generated)| !generated);
+        let rowid = self.rowid().map(str::to_owned);
         rowid.into_iter().chain(stored.map(|(name, _)| quote(name)))
     }
 
@@ -214,9 +228,12 @@ impl TempTables {
     pub(crate) fn new(objects: Vec<Object>, contents: Vec<Vec<Vec<Value>>>) -> Self {
         let mut dump = Self::default();
         let tables = objects.iter().filter(|object| object.kind == "table");
+        let mut extents = Vec::new();
         for (table, rows) in tables.zip(contents) {
+            extents.push(append::Extent::new(table, &rows));
             dump.add_rows(table, rows);
         }
+        dump.extents = extents.into_iter().collect();
         for object in objects.into_iter().filter(|object| object.name != SEQUENCE) {
             dump.names.push(object.name);
             match object.kind == "trigger" {
@@ -234,19 +251,24 @@ impl TempTables {
                 .push((format!("DELETE FROM temp.{name}"), Vec::new()));
         }
         let columns = table.stored_columns().collect::<Vec<_>>().join(",");
-        let mut rows = rows.into_iter().peekable();
-        while rows.peek().is_some() {
-            let mut sql = format!("INSERT INTO temp.{name}({columns}) VALUES ");
-            let mut reals = Vec::new();
-            while let Some(row) = rows.next_if(|_| reals.len() < PARAMETERS_MAX) {
-                for (at, value) in row.into_iter().enumerate() {
-                    sql.push(if at == 0 { '(' } else { ',' });
-                    write_literal(&mut sql, &mut reals, value).expect("a String accepts any text");
-                }
-                sql.push_str("),");
+        let insert = format!("INSERT INTO temp.{name}({columns}) VALUES ");
+        let mut last = self
+            .rows
+            .iter()
+            .rposition(|(sql, _)| sql.starts_with(&insert));
+        for row in rows {
+            let at = last.filter(|at| self.rows[*at].1.len() < PARAMETERS_MAX);
+            match at {
+                Some(at) => self.rows[at].0.push(','),
+                None => self.rows.push((insert.clone(), Vec::new())),
             }
-            sql.pop();
-            self.rows.push((sql, reals));
+            let at = *last.insert(at.unwrap_or(self.rows.len() - 1));
+            let (sql, reals) = &mut self.rows[at];
+            for (at, value) in row.into_iter().enumerate() {
+                sql.push(if at == 0 { '(' } else { ',' });
+                write_literal(sql, reals, value).expect("a String accepts any text");
+            }
+            sql.push(')');
         }
     }
 

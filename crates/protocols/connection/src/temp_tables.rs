@@ -10,7 +10,9 @@
 //!   ROLLBACK  ─► keep the previous dump
 //! ```
 //!
-//! An autocommit statement that may use TEMP objects runs in a transaction of its own.
+//! An autocommit statement that may use TEMP objects runs in a transaction of its own. Unless it
+//! writes to the database, the node caches the objects for the next such statement, which then
+//! needn't recreate them.
 
 use crate::classify::Kind;
 use crate::error::code;
@@ -19,7 +21,7 @@ use crate::temp_dump::{self, Object, ROWS_MAX, SCHEMA, TempTables};
 use crate::transaction::first_error;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::WriteError;
-use sqlrep_service::{CallNumber, SessionId};
+use sqlrep_service::{CallNumber, SessionError, SessionId};
 use sqlrep_sql::{Outcome, Statement, Value, makes_temporary};
 
 /// Maximum number of attempts for an autocommit statement whose transaction conflicts.
@@ -118,21 +120,24 @@ impl Connection<'_> {
             let what = "failed to check the size of the TEMP tables";
             return Err(self.abort(session, what, error).await);
         }
-        checked.map(|()| output)
+        checked.map(|_| output)
     }
 
+    /// Returns the TEMP objects, unless they exceed their limits.
     async fn check_temp_limits(
         &self,
         session: SessionId,
         schema: Option<CallNumber>,
         sizes: Option<CallNumber>,
-    ) -> Result<(), ConnectionError> {
-        let objects = self.temp_objects(session, schema).await?;
+    ) -> Result<Vec<Object>, ConnectionError> {
+        let query = vec![Statement::text(SCHEMA)];
+        let rows = self.query_all(session, schema, query).await?.pop();
+        let objects = temp_dump::objects(rows.unwrap_or_default());
         let queries = objects.iter().filter_map(Object::size_query).collect();
         let sizes = self.query_all(session, sizes, queries).await?;
         let limit = self.connector.limits.temp_bytes_max;
         if temp_dump::is_within_limits(&objects, &sizes, limit) {
-            return Ok(());
+            return Ok(objects);
         }
         let text = format!(
             "TEMP tables are limited to {ROWS_MAX} rows each and {limit} bytes in total; the \
@@ -146,22 +151,27 @@ impl Connection<'_> {
         &self,
         session: SessionId,
     ) -> Result<TempTables, ConnectionError> {
+        if let Some(extended) = self.extend_dump(session).await {
+            return Ok(extended);
+        }
         // A statement whose response was lost may have run without this check.
-        self.check_temp_limits(session, None, None).await?;
-        let objects = self.temp_objects(session, None).await?;
+        let objects = self.check_temp_limits(session, None, None).await?;
         let queries = objects.iter().filter_map(Object::dump_query).collect();
         let contents = self.query_all(session, None, queries).await?;
         Ok(TempTables::new(objects, contents))
     }
 
-    async fn temp_objects(
-        &self,
-        session: SessionId,
-        number: Option<CallNumber>,
-    ) -> Result<Vec<Object>, ConnectionError> {
-        let query = vec![Statement::text(SCHEMA)];
-        let rows = self.query_all(session, number, query).await?.pop();
-        Ok(temp_dump::objects(rows.unwrap_or_default()))
+    /// Returns the previous dump with the rows of an INSERT, if nothing else has changed.
+    async fn extend_dump(&self, session: SessionId) -> Option<TempTables> {
+        let (before, changes) = (
+            &self.state.temp_tables,
+            self.state.transaction.as_ref()?.inserted?,
+        );
+        let results = self
+            .query_all(session, None, before.append_queries(changes)?)
+            .await;
+        // A new dump reports any failure properly, such as a value that exceeds the limit.
+        before.extended(results.ok()?, changes, self.connector.limits.temp_bytes_max)
     }
 
     /// Returns the rows of each query.
@@ -217,14 +227,27 @@ impl Connection<'_> {
         statement: Statement,
     ) -> Result<Output, ConnectionError> {
         self.start_transaction(false, false);
+        self.transaction()?.is_implicit = true;
         let writes = self.writes(kind, &statement).await
             && !self.state.temp_tables.is_only_target(&statement.sql);
         if !(writes && self.find_earlier_commit(true).await?) {
-            self.open_session(writes).await?;
+            match self.open_session(writes).await {
+                // The node no longer has the TEMP objects, so they are recreated.
+                Err(ConnectionError::Session(SessionError::NotFound)) if !writes => {
+                    self.open_session(writes).await?;
+                }
+                opened => opened?,
+            }
         }
+        let total_before = self.state.counters.0.total_changes;
         match self.run_in_transaction(kind, statement, true).await {
             Ok(output) => {
-                let committed = self.commit().await;
+                if matches!(kind, Kind::Change(change) if change.inserts) {
+                    let totals = self.state.counters.0.total_changes.zip(total_before);
+                    let changes = totals.and_then(|(after, before)| after.checked_sub(before));
+                    self.transaction()?.inserted = changes.and_then(|it| it.try_into().ok());
+                }
+                let committed = self.commit_implicit(writes).await;
                 if matches!(
                     (&committed, kind),
                     (Err(ConnectionError::Sql(_)), Kind::Change(_))
@@ -238,10 +261,20 @@ impl Connection<'_> {
             Err(ConnectionError::Sql(error))
                 if error.is_constraint_violation() && !self.is_autocommit() =>
             {
-                self.commit().await?;
+                self.commit_implicit(writes).await?;
                 Err(error.into())
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Commits an implicit transaction, and notes where its TEMP objects may be cached.
+    async fn commit_implicit(&mut self, writes: bool) -> Result<Output, ConnectionError> {
+        let session = self.state.session();
+        let output = self.commit().await?;
+        if !writes && output.at.is_none() && !self.state.temp_tables.is_empty() {
+            self.state.temp_tables.kept_by = session;
+        }
+        Ok(output)
     }
 }

@@ -68,7 +68,7 @@ impl Connection<'_> {
         self.state.transaction.as_ref()?.committed
     }
 
-    fn transaction(&mut self) -> Result<&mut Transaction, ConnectionError> {
+    pub(crate) fn transaction(&mut self) -> Result<&mut Transaction, ConnectionError> {
         let none = || ConnectionError::sqlite(code::ERROR, "no transaction is active");
         self.state.transaction.as_mut().ok_or_else(none)
     }
@@ -118,7 +118,7 @@ impl Connection<'_> {
             return Err(error);
         };
         open.wrote |= may_write && kind.may_write() && !open.read_only;
-        let read_only = open.read_only;
+        let (read_only, is_implicit) = (open.read_only, open.is_implicit);
         if (!may_write || read_only) && self.writes(kind, &statement).await {
             // The session itself may accept writes, if it holds TEMP tables, if another user opened
             // it, or if this user has since lost the permission.
@@ -129,7 +129,8 @@ impl Connection<'_> {
             };
         }
         let leading = self.restore_state(session).await?;
-        if changes_temp_tables {
+        // The COMMIT checks the limits too, which is enough for a transaction of one statement.
+        if changes_temp_tables && !is_implicit {
             return Box::pin(self.run_within_temp_limits(session, leading, kind, statement)).await;
         }
         let number = self.number().filter(|_| is_numbered);
@@ -214,7 +215,7 @@ impl Connection<'_> {
             let savepoint = |name: &String| Statement::text(format!("SAVEPOINT {}", quote(name)));
             leading.extend(open.savepoints.iter().map(savepoint));
         }
-        if !self.state.temp_tables.is_empty() {
+        if !self.state.temp_tables.is_empty() && !open.has_temp_tables {
             Box::pin(self.restore_temp_tables(session, leading)).await?;
         } else if open.waits {
             return Ok(leading);

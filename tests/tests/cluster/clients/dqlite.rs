@@ -221,6 +221,16 @@ fn temporary_tables_last_as_long_as_the_connection() {
     let large = client.exec("INSERT INTO own (a) VALUES (zeroblob(1100000))");
     assert_eq!((large.0, large.1), (0, 13), "{large:?}");
     assert_eq!(client.number("SELECT count(*) FROM own"), 7);
+
+    // Single INSERTs extend the dump, from which a transaction recreates the table.
+    for insert in ["INSERT", "REPLACE"] {
+        for a in 1000..1005 {
+            client.execute_ok(&format!("{insert} INTO own (a) VALUES ({a})"));
+        }
+        client.execute_ok("BEGIN");
+        assert_eq!(client.number("SELECT count(*) FROM own"), 12);
+        client.execute_ok("COMMIT");
+    }
     cluster.assert_same_checksums();
 }
 
