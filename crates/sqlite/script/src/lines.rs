@@ -43,6 +43,12 @@ impl<R: Read> Lines<R> {
         self
     }
 
+    /// Returns whether the next line has already been read, so that `next` won't wait for input.
+    #[must_use]
+    pub fn has_buffered_line(&self) -> bool {
+        self.buffer[self.begin..].contains('\n')
+    }
+
     /// Returns the offset in `buffer` after the next line, or `None` at the end of the input.
     fn find_end(&mut self) -> Result<Option<usize>, ScriptError> {
         let mut scanned = self.begin;

@@ -63,7 +63,10 @@ const SCRIPT: &str = "
     ROLLBACK TO a;
     RELEASE a;
     BEGIN;
+    INSERT INTO parent VALUES (7, 'it''s \"', 1);
+    INSERT INTO child VALUES (last_insert_rowid());
     DELETE FROM parent WHERE id = 5;
+    SELECT changes(), last_insert_rowid();
     COMMIT;
     SELECT * FROM child;
     SELECT * FROM kept;";
@@ -93,6 +96,10 @@ fn a_failed_script_leaves_nothing_behind() {
     for (script, error) in [
         ("BEGIN; INSERT INTO t VALUES (1); BEGIN;", "cannot start a"),
         ("SAVEPOINT a; INSERT INTO t VALUES (1); SELEC;", "near"),
+        (
+            "BEGIN; DELETE FROM t; INSERT INTO u VALUES (1); INSERT INTO v VALUES (1); COMMIT;\n",
+            "no such table: u",
+        ),
         ("BEGIN READ; INSERT INTO t VALUES (1); COMMIT;", ""),
         ("COMMIT;", "cannot commit - no transaction is active"),
     ] {
@@ -314,7 +321,9 @@ fn lost_responses_write_nothing_twice() {
         INSERT INTO t VALUES (2); INSERT INTO t VALUES (3); COMMIT; SELECT x FROM t;";
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = proxy.local_addr().unwrap().to_string();
-    let (node, count) = (cluster.nodes[0].http.clone(), script.matches(';').count());
+    let node = cluster.nodes[0].http.clone();
+    // The two INSERTs of the transaction share a request.
+    let count = script.matches(';').count() - 1;
     #[allow(
         clippy::disallowed_methods,
         reason = "a failed test must not wait for the proxy"

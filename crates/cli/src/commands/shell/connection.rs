@@ -4,13 +4,13 @@
 //! next. A request that is sent again with the same baton writes nothing twice. The shell uses that
 //! to recover a lost response, and to wait for a write that outlasts the node's timeout.
 //!
-//! Invariant: a baton is used for only one statement. The node would treat a second statement as a
+//! Invariant: a baton is used for only one request. The node would treat a second request as a
 //! retry of the first.
 //!
 //! Invariant: once an attempt has an unknown outcome, the rejection of a later attempt is never
 //! reported as the outcome of the statement.
 
-use super::error::ShellError;
+use super::error::{BatchError, ShellError};
 use super::format::Rows;
 use super::hrana::{self, Failure, FailureKind, Reply};
 use super::import::Database;
@@ -126,9 +126,7 @@ impl<L: Link> Connection<L> {
             (StatementKind::Begin, words) if is_read(words.clone()) => "BEGIN READONLY",
             _ => sql,
         };
-        if let Stream::Used(baton) = &self.stream {
-            self.exchange(&hrana::renew(baton), level)??;
-        }
+        self.renew_baton(level)??;
         if matches!(self.stream, Stream::Unsupported) {
             return stateless::execute(&self.link, sql, parameters, level);
         }
@@ -141,16 +139,46 @@ impl<L: Link> Connection<L> {
             self.link.warn(stateless::WARNING);
             return stateless::execute(&self.link, sql, parameters, level);
         }
-        result?.map_err(|failure| {
-            if failure.ends_stream() && !self.in_transaction {
-                self.stream = Stream::New;
-                self.link.warn(
-                    "later statements run on a new connection, without the pragmas and TEMP tables \
-                     of this one",
-                );
+        result?.map_err(|failure| self.report(failure))
+    }
+
+    /// Runs writes in the open transaction, with one request, until one of them fails.
+    pub(super) fn execute_batch(
+        &mut self,
+        statements: &[String],
+        level: Level,
+    ) -> Result<(), BatchError> {
+        let result = match self.renew_baton(level)? {
+            Ok(()) => {
+                let body = hrana::execute_batch(self.stream.baton(), statements);
+                self.exchange(&body, level)?.map(drop)
             }
-            failure.into()
+            failed => failed,
+        };
+        result.map_err(|failure| BatchError {
+            step: failure.step,
+            error: self.report(failure),
         })
+    }
+
+    /// Replaces a baton whose request may have been executed.
+    fn renew_baton(&mut self, level: Level) -> Result<Result<(), Failure>, ClientError> {
+        match &self.stream {
+            Stream::Used(baton) => Ok(self.exchange(&hrana::renew(baton), level)?.map(drop)),
+            _ => Ok(Ok(())),
+        }
+    }
+
+    /// Returns the error of a statement, and starts a new stream if later ones would fail too.
+    fn report(&mut self, failure: Failure) -> ShellError {
+        if failure.ends_stream() && !self.in_transaction {
+            self.stream = Stream::New;
+            self.link.warn(
+                "later statements run on a new connection, without the pragmas and TEMP tables of \
+                 this one",
+            );
+        }
+        failure.into()
     }
 
     /// Sends a request, and repeats it for as long as its outcome is unknown and can still become

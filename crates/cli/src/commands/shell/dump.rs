@@ -10,7 +10,6 @@ use sqlrep_lexer::tokens;
 use sqlrep_script::Script;
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
-use std::iter::Peekable;
 use std::path::Path;
 use tempfile::SpooledTempFile;
 
@@ -73,7 +72,7 @@ impl HeldDump {
     /// Takes a dump from a script, if one begins with `first`. No transaction may be open.
     pub(super) fn take<R: Read>(
         first: &Located,
-        rest: &mut Peekable<Parts<R>>,
+        rest: &mut Parts<R>,
     ) -> Result<Option<Self>, ShellError> {
         let Some(endings) = find_endings(first, rest) else {
             return Ok(None);
@@ -104,10 +103,7 @@ impl HeldDump {
 }
 
 /// Returns the statements that can end a dump, if one begins with `first`.
-fn find_endings<R: Read>(
-    first: &Located,
-    rest: &mut Peekable<Parts<R>>,
-) -> Option<&'static [&'static str]> {
+fn find_endings<R: Read>(first: &Located, rest: &mut Parts<R>) -> Option<&'static [&'static str]> {
     // `.dump --data-only` has no transaction, and ends with the AUTOINCREMENT counters.
     if is_statement(first, WRITABLE_SCHEMA_ON) {
         return Some(&["PRAGMA writable_schema = OFF"]);

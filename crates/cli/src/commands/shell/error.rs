@@ -27,3 +27,18 @@ pub(super) enum ShellError {
     #[error(transparent)]
     Io(#[from] io::Error),
 }
+
+/// The error that ended a batch of statements.
+#[derive(Debug)]
+pub(super) struct BatchError {
+    /// The position of the statement that failed, or 0 if the request failed as a whole.
+    pub(super) step: usize,
+    pub(super) error: ShellError,
+}
+
+impl From<ClientError> for BatchError {
+    fn from(error: ClientError) -> Self {
+        let error = error.into();
+        Self { step: 0, error }
+    }
+}

@@ -134,7 +134,7 @@ fn plain(value: &Value) -> Cow<'_, str> {
     }
 }
 
-fn json_string(text: &str) -> String {
+pub(super) fn json_string(text: &str) -> String {
     serde_json::to_string(text).expect("any text is a JSON string")
 }
 

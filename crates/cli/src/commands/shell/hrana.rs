@@ -1,6 +1,6 @@
 //! The JSON of the Hrana requests that the shell sends, and of their responses.
 
-use super::format::Rows;
+use super::format::{Rows, json_string};
 use crate::client::ClientError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -27,6 +27,24 @@ pub(super) fn execute(baton: Option<&str>, sql: &str, parameters: &[&str]) -> St
     json!({"baton": baton, "requests": [execute, {"type": "get_autocommit"}]}).to_string()
 }
 
+/// Like [`execute`], for statements that run until one of them fails.
+pub(super) fn execute_batch(baton: Option<&str>, statements: &[String]) -> String {
+    let step = |(at, sql): (usize, &String)| {
+        let sql = json_string(sql);
+        match at.checked_sub(1) {
+            None => format!(r#"{{"stmt":{{"sql":{sql}}}}}"#),
+            Some(previous) => format!(
+                r#"{{"stmt":{{"sql":{sql}}},"condition":{{"type":"ok","step":{previous}}}}}"#
+            ),
+        }
+    };
+    // A tree of JSON values would take longer than the node takes for the statements.
+    let steps = Vec::from_iter(statements.iter().enumerate().map(step)).join(",");
+    let batch = format!(r#"{{"type":"batch","batch":{{"steps":[{steps}]}}}}"#);
+    let baton = json!(baton);
+    format!(r#"{{"baton":{baton},"requests":[{batch},{{"type":"get_autocommit"}}]}}"#)
+}
+
 /// Builds a request that has no effect, other than that its response has a new baton.
 pub(super) fn renew(baton: &str) -> String {
     json!({"baton": baton, "requests": [{"type": "get_autocommit"}]}).to_string()
@@ -40,6 +58,8 @@ pub(super) struct Failure {
     pub(super) kind: FailureKind,
     /// Whether the node failed to find a leader.
     pub(super) lacks_leader: bool,
+    /// The position of the statement in its batch, or else 0.
+    pub(super) step: usize,
 }
 
 /// What a failure means for the statement and its stream.
@@ -91,6 +111,7 @@ impl From<EncodedFailure> for Failure {
             lacks_leader: message.contains(NO_LEADER),
             message,
             kind,
+            step: 0,
         }
     }
 }
@@ -137,10 +158,12 @@ struct Response {
     is_autocommit: Option<bool>,
 }
 
+/// The result of a statement, which has the first two fields, or of a batch.
 #[derive(Deserialize)]
 struct StatementResult {
-    cols: Vec<Column>,
-    rows: Vec<Vec<DecodedValue>>,
+    cols: Option<Vec<Column>>,
+    rows: Option<Vec<Vec<DecodedValue>>>,
+    step_errors: Option<Vec<Option<Failure>>>,
 }
 
 #[derive(Deserialize)]
@@ -235,18 +258,24 @@ impl TryFrom<EncodedValue> for DecodedValue {
 }
 
 impl StatementResult {
-    fn into_rows(self) -> Rows {
+    /// Returns the outcome, unless the result is incomplete. A batch has no rows.
+    fn into_outcome(self) -> Option<Result<Rows, Failure>> {
+        if let Some(errors) = self.step_errors {
+            let locate = |(step, error): (usize, Option<Failure>)| Some(Failure { step, ..error? });
+            let failure = errors.into_iter().enumerate().find_map(locate);
+            return Some(failure.map_or_else(|| Ok(Rows::default()), Err));
+        }
         let name = |column: Column| column.name.unwrap_or_default();
         let row = |row: Vec<DecodedValue>| row.into_iter().map(|value| value.0).collect();
-        Rows {
-            columns: self.cols.into_iter().map(name).collect(),
-            values: self.rows.into_iter().map(row).collect(),
-        }
+        Some(Ok(Rows {
+            columns: self.cols?.into_iter().map(name).collect(),
+            values: self.rows?.into_iter().map(row).collect(),
+        }))
     }
 }
 
 impl Reply {
-    /// Parses the response to [`execute`] or [`renew`].
+    /// Parses the response to [`execute`], [`execute_batch`] or [`renew`].
     pub(super) fn parse(text: &str) -> Result<Self, ClientError> {
         let Pipeline { baton, mut results } =
             serde_json::from_str(&quote_infinity(text)).map_err(malformed)?;
@@ -259,10 +288,8 @@ impl Reply {
                 ..
             }) => Err(failure),
             Some(StreamResult { response, .. }) => {
-                let result = response.and_then(|response| response.result);
-                Ok(result
-                    .ok_or_else(|| malformed("the result is missing"))?
-                    .into_rows())
+                let outcome = response.and_then(|response| response.result?.into_outcome());
+                outcome.ok_or_else(|| malformed("the result is missing"))?
             }
         };
         Ok(Self {

@@ -24,6 +24,7 @@ mod session;
 mod stateless;
 mod statements;
 mod words;
+mod write_batch;
 
 pub(crate) use arguments::ShellArguments;
 

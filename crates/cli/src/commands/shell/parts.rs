@@ -21,6 +21,15 @@ pub(super) struct Parts<R: Read> {
     raw_text: RawText,
     /// The parts that end in the latest line, and haven't been returned yet.
     complete: VecDeque<Part>,
+    /// The next item, if it has been examined already.
+    peeked: Option<Result<Located, ScriptError>>,
+}
+
+/// Whether to wait for input that hasn't been read yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Input {
+    Any,
+    Buffered,
 }
 
 impl<R: Read> Parts<R> {
@@ -31,11 +40,35 @@ impl<R: Read> Parts<R> {
             pending: Statements::default(),
             raw_text: RawText::default(),
             complete: VecDeque::new(),
+            peeked: None,
         }
     }
 
-    fn read_part(&mut self) -> Result<Option<Located>, ScriptError> {
+    /// Returns the next item without consuming it.
+    pub(super) fn peek(&mut self) -> Option<&Result<Located, ScriptError>> {
+        self.look_ahead(Input::Any);
+        self.peeked.as_ref()
+    }
+
+    /// Returns the next part if it is `wanted` and has already been read. This never waits.
+    pub(super) fn next_buffered_if(&mut self, wanted: impl Fn(&Part) -> bool) -> Option<Located> {
+        self.look_ahead(Input::Buffered);
+        let is_wanted =
+            |next: &mut Result<Located, _>| next.as_ref().is_ok_and(|it| wanted(&it.part));
+        self.peeked.take_if(is_wanted)?.ok()
+    }
+
+    fn look_ahead(&mut self, input: Input) {
+        if self.peeked.is_none() {
+            self.peeked = self.read_part(input).transpose();
+        }
+    }
+
+    fn read_part(&mut self, input: Input) -> Result<Option<Located>, ScriptError> {
         while self.complete.is_empty() {
+            if input == Input::Buffered && !self.lines.has_buffered_line() {
+                return Ok(None);
+            }
             let Some(line) = self.lines.next().transpose()? else {
                 self.complete
                     .extend(self.pending.rest().map(Part::Statement));
@@ -64,7 +97,8 @@ impl<R: Read> Iterator for Parts<R> {
     type Item = Result<Located, ScriptError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read_part().transpose()
+        self.look_ahead(Input::Any);
+        self.peeked.take()
     }
 }
 

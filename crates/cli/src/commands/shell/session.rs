@@ -6,14 +6,15 @@
 use super::command::{DotCommand, HELP};
 use super::connection::Connection;
 use super::dump::{self, HeldDump};
-use super::error::ShellError;
+use super::error::{BatchError, ShellError};
 use super::format::{Format, Layout, Rows};
 use super::import::Import;
 use super::interrupt::{Interrupts, Running};
 use super::level::Level;
-use super::parts::Parts;
+use super::parts::{Located, Parts};
 use super::plan;
 use super::statements::{Part, Statements};
+use super::write_batch::WriteBatch;
 use crate::client::{Client, ClientError};
 use crate::commands::files::FileError;
 use crate::commands::{files, status};
@@ -44,6 +45,8 @@ pub(super) trait Node {
     /// Runs one statement with text parameters on the shell's connection.
     fn execute(&mut self, sql: &str, parameters: &[&str], level: Level)
     -> Result<Rows, ShellError>;
+    /// Runs writes in the open transaction, until one of them fails.
+    fn execute_batch(&mut self, statements: &[String], level: Level) -> Result<(), BatchError>;
     fn in_transaction(&self) -> bool;
     fn status(&self) -> Result<String, ClientError>;
     fn nodes(&self) -> Result<String, ClientError>;
@@ -65,6 +68,10 @@ impl Node for Connection<Client> {
         level: Level,
     ) -> Result<Rows, ShellError> {
         Self::execute(self, sql, parameters, level)
+    }
+
+    fn execute_batch(&mut self, statements: &[String], level: Level) -> Result<(), BatchError> {
+        Self::execute_batch(self, statements, level)
     }
 
     fn in_transaction(&self) -> bool {
@@ -173,11 +180,36 @@ impl<N: Node> Session<'_, N> {
                 self.command(DotCommand::parse(command).map_err(ShellError::Command)?)
             }
             Part::Statement(sql) => match self.run(sql) {
-                Err(ShellError::Sql(message)) if self.depth > 0 => {
-                    Err(ShellError::Sql(format!("line {last_line}: {message}")))
-                }
-                result => result.map(|()| Next::Continue),
+                Ok(()) => Ok(Next::Continue),
+                Err(error) => Err(self.add_line(error, last_line)),
             },
+        }
+    }
+
+    /// Names the line of a statement that failed, if it is in a file.
+    fn add_line(&self, error: ShellError, last_line: u64) -> ShellError {
+        match error {
+            ShellError::Sql(message) if self.depth > 0 => {
+                ShellError::Sql(format!("line {last_line}: {message}"))
+            }
+            error => error,
+        }
+    }
+
+    /// Runs a part of a script, together with any writes after it that can share its request.
+    fn advance(&mut self, next: &Located, rest: &mut Parts<impl Read>) -> Result<Next, ShellError> {
+        // Outside a transaction, each statement must be committed before the next one is sent.
+        let may_batch = self.node.in_transaction() && !self.timer;
+        let Some(batch) = may_batch.then(|| WriteBatch::take(next, rest)).flatten() else {
+            return self.part(&next.part, next.last_line);
+        };
+        let _running = self.begin()?;
+        match self.node.execute_batch(&batch.statements, self.level) {
+            Ok(()) => Ok(Next::Continue),
+            Err(BatchError { step, error }) => {
+                let line = batch.last_lines.get(step).unwrap_or(&next.last_line);
+                Err(self.add_line(error, *line))
+            }
         }
     }
 
@@ -193,7 +225,7 @@ impl<N: Node> Session<'_, N> {
 
     /// Runs a script until its first error. The last statement needs no semicolon.
     pub(super) fn script(&mut self, script: impl Read) -> Result<Next, ShellError> {
-        let mut parts = Parts::new(script).peekable();
+        let mut parts = Parts::new(script);
         while let Some(next) = parts.next().transpose()? {
             if matches!(&next.part, Part::Command(command) if command == DEFENSIVE_OFF) {
                 continue;
@@ -202,7 +234,7 @@ impl<N: Node> Session<'_, N> {
                 && let Some(dump) = HeldDump::take(&next, &mut parts)?
             {
                 self.run_dump(dump)?;
-            } else if self.part(&next.part, next.last_line)? == Next::Quit {
+            } else if self.advance(&next, &mut parts)? == Next::Quit {
                 return Ok(Next::Quit);
             }
         }
@@ -214,9 +246,9 @@ impl<N: Node> Session<'_, N> {
             let _running = self.begin()?;
             return Ok(self.node.load(&mut dump.text)?);
         }
-        for next in Parts::new(dump.text) {
-            let next = next?;
-            match (self.part(&next.part, next.last_line), &next.part) {
+        let mut parts = Parts::new(dump.text);
+        while let Some(next) = parts.next().transpose()? {
+            match (self.advance(&next, &mut parts), &next.part) {
                 (Err(ShellError::Sql(message)), Part::Statement(sql))
                     if clears_missing_sequence(sql, &message) => {}
                 (result, _) => {

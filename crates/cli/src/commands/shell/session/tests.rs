@@ -5,8 +5,9 @@ use sqlrep_env::SystemClock;
 use std::cell::RefCell;
 
 /// A mock node that returns `n` for `SELECT n`, and an error for a statement that contains `bad`.
+/// It records each statement with its level, and the size of each batch.
 #[derive(Default)]
-struct MockNode(RefCell<Vec<(String, String)>>);
+struct MockNode(RefCell<Vec<(String, String)>>, RefCell<Vec<usize>>);
 
 impl MockNode {
     fn record(&self, what: &str, file: &Path) -> Result<(), FileError> {
@@ -36,6 +37,15 @@ impl Node for &MockNode {
             columns: vec!["x".to_owned()],
             values: vec![vec![Value::Text(digits)]],
         })
+    }
+
+    fn execute_batch(&mut self, statements: &[String], level: Level) -> Result<(), BatchError> {
+        self.1.borrow_mut().push(statements.len());
+        for (step, sql) in statements.iter().enumerate() {
+            let result = self.execute(sql, &[], level);
+            result.map_err(|error| BatchError { step, error })?;
+        }
+        Ok(())
     }
 
     fn in_transaction(&self) -> bool {
@@ -326,4 +336,67 @@ fn file_commands_reach_the_node_but_cannot_load_inside_a_transaction() {
     ];
     assert_eq!(*node.0.borrow(), expected);
     assert_eq!(out, b"dump of [\"t\", \"u\"]\n");
+}
+
+/// Returns the sizes of the batches of a script, the number of statements that ran, and its error.
+fn batches(script: impl Read) -> (Vec<usize>, usize, String) {
+    let (node, clock, mut out) = (MockNode::default(), SystemClock::start(), Vec::new());
+    let mut session = session(&node, &clock, &mut out);
+    session.depth = 1;
+    let error = session.script(script).err().map(|error| error.to_string());
+    (
+        node.1.take(),
+        node.0.take().len(),
+        error.unwrap_or_default(),
+    )
+}
+
+#[test]
+fn only_silent_writes_in_a_transaction_share_a_request() {
+    let two = "INSERT INTO t VALUES (1);\nDELETE FROM t;\n";
+    for (script, expected) in [
+        (format!("{two}BEGIN;\n{two}{two}COMMIT;\n{two}"), &[4][..]),
+        (
+            format!("BEGIN;{two}SELECT 1;{two}.tables\n{two}"),
+            &[2, 2, 2],
+        ),
+        (
+            format!("BEGIN;{two}DELETE FROM t RETURNING 1;{two}"),
+            &[2, 2],
+        ),
+        (format!("BEGIN;\n.timer on\n{two}"), &[]),
+        (format!("BEGIN;{}", two.repeat(300)), &[500, 100]),
+        (
+            format!("PRAGMA foreign_keys=OFF;BEGIN TRANSACTION;{two}COMMIT;"),
+            &[2],
+        ),
+    ] {
+        let (sizes, _, error) = batches(script.as_bytes());
+        assert_eq!((&sizes[..], &*error), (expected, ""), "{script}");
+    }
+}
+
+#[test]
+fn an_error_in_or_after_a_batch_names_its_line_and_follows_the_earlier_statements() {
+    let start = "BEGIN;\nDELETE FROM a;\nDELETE\nFROM b;\n";
+    let failed = batches(format!("{start}DELETE FROM bad;\nDELETE FROM c;\n").as_bytes());
+    assert_eq!(
+        failed,
+        (vec![4], 4, "line 5: no such table: bad".to_owned())
+    );
+    let (sizes, statements, error) = batches(
+        [start.as_bytes(), b"DELETE FROM \xff;\n"]
+            .concat()
+            .as_slice(),
+    );
+    assert_eq!((sizes, statements), (vec![2], 3));
+    assert!(error.contains("line 5"), "{error}");
+}
+
+#[test]
+fn a_batch_never_waits_for_more_input() {
+    // Each slice is the result of one read, and the first ends within a statement.
+    let first = &b"BEGIN;\nDELETE FROM a;\nDELETE FROM b;\nDELETE\nFROM"[..];
+    let second = &b" c;\nDELETE FROM d;\nDELETE FROM e;\n"[..];
+    assert_eq!(batches(first.chain(second)), (vec![2, 3], 6, String::new()));
 }
