@@ -20,7 +20,7 @@ use super::stateless;
 use crate::client::{Client, ClientError, Outcome, RawResponse, WRONG_PORT, check_status};
 use crate::output::terminal;
 use hyper::StatusCode;
-use sqlrep_env::Env;
+use sqlrep_env::{Env, Moment};
 use sqlrep_lexer::{StatementKind, classify};
 use std::time::Duration;
 
@@ -277,6 +277,10 @@ impl<L: Link> Database for Connection<L> {
 
     fn random(&self) -> u64 {
         self.env.entropy.next()
+    }
+
+    fn now(&self) -> Moment {
+        self.env.clock.now()
     }
 
     fn warn(&self, text: &str) {

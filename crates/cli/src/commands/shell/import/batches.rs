@@ -5,7 +5,6 @@ use super::columns::Mapping;
 use super::error::file_error;
 use super::review::Review;
 use crate::output::progress::Progress;
-use serde_json::Value;
 use sqlrep_script::Table;
 use std::io::Read;
 use std::ops::Range;
@@ -46,6 +45,15 @@ impl<'a, R: Read> Batches<'a, R> {
         }
     }
 
+    /// Returns the next batches, up to the last one or `count_max`.
+    pub(super) fn read_ahead(&mut self, count_max: usize) -> Result<Vec<Batch>, ShellError> {
+        let mut batches: Vec<Batch> = Vec::new();
+        while batches.len() < count_max && batches.last().is_none_or(|batch| !batch.is_last) {
+            batches.push(self.next_batch()?);
+        }
+        Ok(batches)
+    }
+
     pub(super) fn next_batch(&mut self) -> Result<Batch, ShellError> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while bytes < self.batch_bytes {
@@ -54,8 +62,12 @@ impl<'a, R: Read> Batches<'a, R> {
             };
             self.review.check(&row)?;
             self.end_line = row.line + 1;
-            let groups = row.fields.chunks(GROUP_FIELDS).map(Value::from);
-            let json = Value::from_iter([row.line.into()].into_iter().chain(groups)).to_string();
+            let mut json = format!("[{}", row.line);
+            for group in row.fields.chunks(GROUP_FIELDS) {
+                json.push(',');
+                json.push_str(&serde_json::to_string(group).expect("texts are valid JSON"));
+            }
+            json.push(']');
             bytes += json.len();
             rows.push(json);
         }

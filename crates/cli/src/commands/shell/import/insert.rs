@@ -1,12 +1,16 @@
 //! Inserts the rows of a batch or of a staging table, and finds the line of a row that fails.
 
 use super::ShellError;
-use super::batches::GROUP_FIELDS;
+use super::batches::{Batch, GROUP_FIELDS};
 use super::columns::Mapping;
 use super::database::Database;
 use super::error::with_prefix;
 use sqlrep_lexer::quote;
 use std::ops::Range;
+use std::time::Duration;
+
+/// Time for which a transaction may block other writers while it receives batches.
+const UPLOAD_MAX: Duration = Duration::from_secs(3);
 
 /// Number of batches per transaction, if the rows don't fit in one transaction.
 const BATCHES_PER_TRANSACTION: u64 = 16;
@@ -198,6 +202,40 @@ impl<'a> Insert<'a> {
             // The original error matters more than the reason why the search failed.
             Ok(None) | Err(_) => error,
         }
+    }
+}
+
+/// Inserts all batches into an existing table, in one transaction. Returns false, and has changed
+/// nothing, if a staging table may succeed or can find the line that fails.
+pub(super) fn try_batches(
+    database: &mut impl Database,
+    table: &str,
+    mapping: &Mapping,
+    batches: &[Batch],
+    lines: Range<u64>,
+) -> Result<bool, ShellError> {
+    let mut is_usable = false;
+    let inserted = transaction(database, "COMMIT", |database| {
+        let begun = database.now();
+        let inserted = batches.iter().try_for_each(|batch| {
+            if database.now().since(begun) > UPLOAD_MAX {
+                return Err(ShellError::Command("the upload is too slow".to_owned()));
+            }
+            Insert::new(table, mapping, Source::Batch(&batch.json)).run(database, lines.clone())
+        });
+        // This fails too if the user has canceled the transaction, or if the cluster has lost it.
+        is_usable = inserted.is_err() && database.run("SELECT 1", &[]).is_ok();
+        inserted
+    });
+    let is_too_large = |error: &ShellError| {
+        exceeds_limit(error)
+            || error
+                .to_string()
+                .contains("the transaction would have more than")
+    };
+    match inserted {
+        Err(error) if (is_usable || is_too_large(&error)) && database.is_autocommit() => Ok(false),
+        inserted => inserted.map(|()| true),
     }
 }
 

@@ -4,9 +4,11 @@
 //! | --- | --- |
 //! | one batch | one transaction |
 //! | larger, for a new table | batches fill a staging table, which is then renamed |
-//! | larger, for an existing table | batches fill a staging table, which one transaction copies |
+//! | up to 32 MiB, for an existing table | one transaction inserts the batches |
+//! | larger, or if that fails | batches fill a staging table, which one transaction copies |
 //!
-//! Other clients can write between the batches, and never wait for the file or the network.
+//! A copy replicates every row twice, but other clients can write between the batches of a staging
+//! table. They never wait for the file, and for only a few seconds if the network is slow.
 //!
 //! Invariant: a failed import changes nothing, unless the copy exceeds the cluster's limits for one
 //! transaction. The rows are then copied in several transactions, after a warning, and an error
@@ -39,6 +41,9 @@ use std::io::Read;
 /// Size of the rows in one request. It is well below the smallest default request limit, 1 MiB.
 const BATCH_BYTES: usize = 256 << 10;
 
+/// Maximum number of batches that are held in memory, to be inserted without a staging table.
+const HELD_BATCHES_MAX: usize = 128;
+
 impl Import {
     pub(super) fn run(&self, database: &mut impl Database) -> Result<(), ShellError> {
         let mut import = || {
@@ -64,14 +69,18 @@ impl Import {
         let mut table = Table::with_options(file, options).map_err(file_error)?;
         let mapping = Mapping::find(database, self, &mut table)?;
         let mut batches = Batches::new(table, &mapping, progress, batch_bytes);
-        let first = batches.next_batch()?;
-        if first.is_last {
-            let insert = Insert::new(&self.table, &mapping, Source::Batch(&first.json));
-            insert.atomically(database, batches.lines())?;
-        } else {
+        let is_direct = mapping.definition.is_none() && database.supports_transactions();
+        let held = batches.read_ahead(if is_direct { HELD_BATCHES_MAX } else { 1 })?;
+        let lines = batches.lines();
+        let is_whole = held.last().is_some_and(|batch| batch.is_last);
+        if let ([only], true) = (&held[..], is_whole) {
+            let insert = Insert::new(&self.table, &mapping, Source::Batch(&only.json));
+            insert.atomically(database, lines)?;
+        } else if !(is_whole && insert::try_batches(database, &self.table, &mapping, &held, lines)?)
+        {
             warn_about_staging_tables(database)?;
             let staging = format!("_import_{:016x}", database.random());
-            let imported = self.run_staged(database, &staging, &mapping, first, &mut batches);
+            let imported = self.run_staged(database, &staging, &mapping, held, &mut batches);
             if let Err(error) = database.run(&format!("DROP TABLE IF EXISTS {staging}"), &[]) {
                 database.warn(&format!("failed to drop the table {staging}: {error}"));
             }
@@ -97,7 +106,7 @@ impl Import {
         database: &mut impl Database,
         staging: &str,
         mapping: &Mapping,
-        mut batch: Batch,
+        held: Vec<Batch>,
         batches: &mut Batches<'_, impl Read>,
     ) -> Result<(), ShellError> {
         let will_rename = match &mapping.definition {
@@ -107,7 +116,9 @@ impl Import {
         if !will_rename {
             database.run(&Source::create_staging(staging), &[])?;
         }
+        let mut held = held.into_iter();
         loop {
+            let batch = held.next().map_or_else(|| batches.next_batch(), Ok)?;
             let source = Source::Batch(&batch.json);
             match will_rename {
                 true => Insert::new(staging, mapping, source).run(database, batches.lines())?,
@@ -116,7 +127,6 @@ impl Import {
             if batch.is_last {
                 break;
             }
-            batch = batches.next_batch()?;
         }
         if will_rename {
             let rename = format!("ALTER TABLE {staging} RENAME TO {}", quote(&self.table));

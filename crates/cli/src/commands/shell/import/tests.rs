@@ -3,18 +3,43 @@
 use super::*;
 use crate::commands::shell::format::Rows;
 use rusqlite::types::Value;
+use sqlrep_env::Moment;
 use std::cell::RefCell;
 use std::fmt::Write;
+use std::time::Duration;
 
 /// A plain SQLite database that can limit the rows that a transaction inserts into `t`.
 struct Sqlite {
     connection: rusqlite::Connection,
     rows_max: u64,
     warnings: RefCell<Vec<String>>,
+    /// The statements so far, each of which takes `latency`.
+    statements: Vec<String>,
+    latency: Duration,
+    /// Number of statements after which the user cancels the transaction.
+    canceled_after: usize,
+}
+
+impl Sqlite {
+    fn new(rows_max: u64) -> Self {
+        Self {
+            connection: rusqlite::Connection::open_in_memory().unwrap(),
+            rows_max,
+            warnings: RefCell::default(),
+            statements: Vec::new(),
+            latency: Duration::ZERO,
+            canceled_after: usize::MAX,
+        }
+    }
 }
 
 impl Database for Sqlite {
     fn run(&mut self, sql: &str, parameters: &[&str]) -> Result<Rows, ShellError> {
+        self.statements.push(sql.to_owned());
+        if self.statements.len() > self.canceled_after && !self.is_autocommit() && sql != "ROLLBACK"
+        {
+            return Err(ShellError::Sql("canceled".to_owned()));
+        }
         let run = || {
             let mut statement = self.connection.prepare(sql)?;
             let width = statement.column_count();
@@ -24,6 +49,8 @@ impl Database for Sqlite {
         };
         if sql.starts_with("INSERT INTO \"t\"") && self.rows_max < u64::MAX {
             let (_, rows) = sql.split_once(" FROM ").unwrap();
+            // Batches share a transaction, which began on an empty table.
+            let rows = if parameters.is_empty() { rows } else { "t" };
             let exceeds = format!("SELECT count(*) > {} FROM {rows}", self.rows_max);
             if self.connection.query_row(&exceeds, [], |row| row.get(0)) == Ok(true) {
                 return Err(ShellError::Sql("too many steps (steps_max)".to_owned()));
@@ -48,6 +75,10 @@ impl Database for Sqlite {
         7
     }
 
+    fn now(&self) -> Moment {
+        Moment(self.latency * self.statements.len().try_into().unwrap())
+    }
+
     fn warn(&self, text: &str) {
         self.warnings.borrow_mut().push(text.to_owned());
     }
@@ -63,11 +94,7 @@ struct Imported {
 }
 
 fn import_with(schema: &str, csv: &str, import: &Import, limits: (usize, u64)) -> Imported {
-    let mut sqlite = Sqlite {
-        connection: rusqlite::Connection::open_in_memory().unwrap(),
-        rows_max: limits.1,
-        warnings: RefCell::default(),
-    };
+    let mut sqlite = Sqlite::new(limits.1);
     sqlite.connection.execute_batch(schema).unwrap();
     let progress = Progress::new("sent", None);
     let result = import.run_on(&mut sqlite, csv.as_bytes(), progress, limits.0);
@@ -126,11 +153,7 @@ fn a_wide_row_is_read_once_for_each_group_of_fields() {
     assert_rows(&import("", &csv), &[&rows[0], &rows[1]], "");
 
     // SQLite runs this function each time that it reads the row.
-    let mut sqlite = Sqlite {
-        connection: rusqlite::Connection::open_in_memory().unwrap(),
-        rows_max: u64::MAX,
-        warnings: RefCell::default(),
-    };
+    let mut sqlite = Sqlite::new(u64::MAX);
     let reads = std::sync::Arc::new(sqlrep_env::Lock::new(0));
     let counted = reads.clone();
     let read = move |_: &mut rusqlite::functions::Context<'_>| {
@@ -316,4 +339,45 @@ fn the_table_of_an_interrupted_import_is_named() {
     let schema = "CREATE TABLE _import_00000000000000ab (line, fields)";
     let imported = import_with(schema, "a\n1\n", &into_t(), (1, u64::MAX));
     assert_rows(&imported, &["'1'"], "_import_00000000000000ab belongs");
+}
+
+/// Imports `rows` rows, one per batch. Returns the result, and whether a staging table was used.
+fn import_rows(mut sqlite: Sqlite, rows: usize) -> (Result<i64, String>, bool) {
+    sqlite
+        .connection
+        .execute_batch("CREATE TABLE t (n)")
+        .unwrap();
+    let csv = "n\n".to_owned() + &"1\n".repeat(rows);
+    let result = into_t().run_on(&mut sqlite, csv.as_bytes(), Progress::new("sent", None), 1);
+    let count = "SELECT count(*) FROM t";
+    let count = sqlite.connection.query_row(count, [], |row| row.get(0));
+    let is_staged = sqlite.statements.iter().any(|sql| sql.contains("_import_"));
+    let result = result.map(|()| count.unwrap());
+    (result.map_err(|error| error.to_string()), is_staged)
+}
+
+#[test]
+fn only_a_large_file_or_a_slow_network_needs_a_staging_table() {
+    assert_eq!(import_rows(Sqlite::new(u64::MAX), 100), (Ok(100), false));
+    assert_eq!(import_rows(Sqlite::new(u64::MAX), 200), (Ok(200), true));
+    let mut slow = Sqlite::new(u64::MAX);
+    slow.latency = Duration::from_millis(100);
+    assert_eq!(import_rows(slow, 100), (Ok(100), true));
+}
+
+#[test]
+fn a_canceled_import_does_not_start_over() {
+    let mut sqlite = Sqlite::new(u64::MAX);
+    sqlite.canceled_after = 50;
+    assert_eq!(
+        import_rows(sqlite, 100),
+        (Err("canceled".to_owned()), false)
+    );
+}
+
+#[test]
+fn a_row_may_refer_to_a_row_of_a_later_batch() {
+    let schema =
+        "PRAGMA foreign_keys = ON; CREATE TABLE t (id INTEGER PRIMARY KEY, up INT REFERENCES t)";
+    assert_rows(&import(schema, "id,up\n1,2\n2,2\n"), &["1 2", "2 2"], "");
 }
