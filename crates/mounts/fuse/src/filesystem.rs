@@ -13,17 +13,21 @@ use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
     KernelConfig, LockOwner, LockType, Mode, OpenAccMode, OpenFlags, Owner, ReplyAttr, ReplyCreate,
     ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs,
-    ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
+    ReplyWrite, Request, SecurityContext, SetAttr, Version, WriteFlags,
 };
+use nix::libc::O_NOFOLLOW;
 
 use crate::attributes::{Access, lifetime};
 use crate::dispatch::{Dispatcher, Waits};
 use crate::names::{Kind, Names, Node, file_name};
-use crate::open_views::{OpenViews, View, errno, lock};
+use crate::open_views::{OpenView, OpenViews, View, errno, lock};
 use crate::opener::{generation_of, process_of};
 use crate::sizes::Sizes;
-use crate::view::{self, Lock, Opening};
+use crate::view::{self, Lock, Opening, SizeUse};
 use crate::volume::Volume;
+
+/// The protocol of Linux 5.10. An older kernel may adopt attributes that it was told to ignore.
+const CACHING_VERSION_MIN: Version = Version(7, 32);
 
 pub(crate) struct ViewFilesystem {
     access: Access,
@@ -92,6 +96,7 @@ impl ViewFilesystem {
         action: impl FnOnce(&mut View, Kind) -> view::Result<T> + Send + 'static,
         done: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) {
+        let action = |open: &Arc<OpenView>, kind| open.with(|view| action(view, kind));
         self.dispatch(Waits::Rarely, node, action, done);
     }
 
@@ -99,16 +104,14 @@ impl ViewFilesystem {
         &self,
         waits: Waits,
         node: Node,
-        action: impl FnOnce(&mut View, Kind) -> view::Result<T> + Send + 'static,
+        action: impl FnOnce(&Arc<OpenView>, Kind) -> Result<T, Errno> + Send + 'static,
         done: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) {
         let Node::File(view, kind) = node else {
             return done(Err(Errno::EPERM));
         };
         match self.views.get(view) {
-            Ok(open) => {
-                (self.dispatcher).run(waits, move || done(open.with(|it| action(it, kind))))
-            }
+            Ok(open) => (self.dispatcher).run(waits, move || done(action(&open, kind))),
             Err(errno) => done(Err(errno)),
         }
     }
@@ -117,6 +120,7 @@ impl ViewFilesystem {
         &self,
         request: &Request,
         node: Node,
+        purpose: SizeUse,
         done: impl FnOnce(Result<FileAttr, Errno>) + Send + 'static,
     ) {
         let access = self.access;
@@ -146,7 +150,10 @@ impl ViewFilesystem {
         if kind == Kind::Index {
             return done(describe(Some(open.index.len())));
         }
-        let size = |view: &mut View, kind| Ok(view.size(kind));
+        let size = move |view: &mut View, kind| match kind {
+            Kind::Database => view.report_size(purpose).map(Some),
+            _ => Ok(view.size(kind)),
+        };
         self.with_view(node, size, move |size| done(size.and_then(describe)));
     }
 
@@ -155,6 +162,7 @@ impl ViewFilesystem {
         view: u64,
         thread: u32,
         flags: OpenFlags,
+        is_cached: bool,
         done: impl FnOnce(Result<(), Errno>) + Send + 'static,
     ) {
         let is_read_only = flags.acc_mode() == OpenAccMode::O_RDONLY;
@@ -166,6 +174,7 @@ impl ViewFilesystem {
             let opening = Opening {
                 shape: sizes.known(),
                 is_read_only,
+                is_cached,
                 told: sizes.take_told(view, thread),
                 application: process_of(thread),
                 generation: generation_of(thread),
@@ -176,8 +185,9 @@ impl ViewFilesystem {
     }
 
     /// Returns a new handle, and how the kernel must access the file.
-    fn handle(&self, node: Node) -> (FileHandle, FopenFlags) {
+    fn handle(&self, node: Node, is_cached: bool) -> (FileHandle, FopenFlags) {
         let flags = match node {
+            Node::File(_, Kind::Database) if is_cached => FopenFlags::empty(),
             Node::File(_, Kind::Database) => FopenFlags::FOPEN_DIRECT_IO,
             Node::File(_, Kind::Index) => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH,
             _ => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_NOFLUSH,
@@ -190,6 +200,12 @@ impl Filesystem for ViewFilesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // A view relies on the order of the writes to its WAL.
         config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        // The daemon reads ahead by itself. A limit below one page stops the kernel from doing so.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_READ);
+        if config.set_max_readahead(1).is_err() || config.kernel_abi() < CACHING_VERSION_MIN {
+            tracing::info!("reads don't use the kernel's cache, which needs Linux 5.10 or later");
+            self.views.shared().caches.disable();
+        }
         // Without the last flag, a change of the index's size would drop its cached contents.
         let flags = InitFlags::FUSE_POSIX_LOCKS
             | InitFlags::FUSE_PARALLEL_DIROPS
@@ -208,18 +224,21 @@ impl Filesystem for ViewFilesystem {
                 let (ino, lifetime) = (node.inode(), lifetime(node));
                 let entry = move |found| FileAttr { ino, ..found };
                 let done = respond!(reply, it => reply.entry(&lifetime, &entry(it), Generation(0)));
-                self.describe(request, node, done);
+                self.describe(request, node, SizeUse::Kernel, done);
             }
             Err(errno) => reply.error(errno),
         }
     }
 
-    fn getattr(&self, request: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let node = Node::of(inode);
+    fn getattr(&self, request: &Request, ino: INodeNo, file: Option<FileHandle>, reply: ReplyAttr) {
+        let node = Node::of(ino);
         note!("getattr", node);
+        // Even `fstat` passes no handle.
+        let purpose = file.map_or(SizeUse::Stat, |_| SizeUse::Kernel);
         self.describe(
             request,
             node,
+            purpose,
             respond!(reply, it => reply.attr(&lifetime(node), &it)),
         );
     }
@@ -237,7 +256,8 @@ impl Filesystem for ViewFilesystem {
         note!("setattr", node, changes.size);
         // SQLite copies the database's owner and mode to its other files, which already have them.
         let Some(size) = changes.size else {
-            return self.getattr(request, inode, None, reply);
+            let done = respond!(reply, it => reply.attr(&lifetime(node), &it));
+            return self.describe(request, node, SizeUse::Kernel, done);
         };
         let truncate = move |view: &mut View, kind| view.truncate(kind, size);
         let found = move || access.attributes(node, size, SystemTime::now());
@@ -249,6 +269,9 @@ impl Filesystem for ViewFilesystem {
         note!("readlink", Node::of(inode));
         match Node::of(inode) {
             Node::File(parent, Kind::Link) => {
+                if let Ok(open) = self.views.get(parent) {
+                    open.note_path_check();
+                }
                 let view = lock(&self.names).issue(parent);
                 reply.data(file_name(view, Kind::Database).as_bytes());
             }
@@ -275,11 +298,14 @@ impl Filesystem for ViewFilesystem {
     fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let node = Node::of(inode);
         note!("open", node);
-        let (handle, access) = self.handle(node);
+        // SQLite has resolved the link, and says so since 3.31. Programs that copy the file follow
+        // the link, and could map the whole file if it were cached.
+        let is_cached = flags.0 & O_NOFOLLOW != 0 && self.views.shared().caches.is_enabled();
+        let (handle, access) = self.handle(node, is_cached);
         let done = respond!(reply, () => reply.opened(handle, access));
         match node {
             Node::File(view, Kind::Database) => {
-                self.open_database(view, request.pid(), flags, done)
+                self.open_database(view, request.pid(), flags, is_cached, done);
             }
             Node::File(_, Kind::Wal) => {
                 let open = |view: &mut View, _| {
@@ -310,7 +336,7 @@ impl Filesystem for ViewFilesystem {
             tracing::warn!(?name, "{}", explain_creation(name));
             return reply.error(Errno::EPERM);
         };
-        let (handle, flags) = self.handle(node);
+        let (handle, flags) = self.handle(node, false);
         let (lifetime, zero) = (lifetime(node), Generation(0));
         let found = self.access.attributes(node, 0, SystemTime::now());
         let done = respond!(reply, () => reply.created(&lifetime, &found, zero, handle, flags));
@@ -347,11 +373,13 @@ impl Filesystem for ViewFilesystem {
             let open = self.views.get(view);
             return done(open.and_then(|open| open.index.read(offset, length).map_err(errno)));
         }
-        self.with_view(
-            node,
-            move |view, kind| view.read(kind, offset, length),
-            done,
-        );
+        let read = move |open: &Arc<OpenView>, kind| match kind {
+            Kind::Database => open.with_locked_pages(|view, may_notify| {
+                view.read_for_cache(offset, length, may_notify)
+            }),
+            _ => open.with(|view| view.read(kind, offset, length)),
+        };
+        self.dispatch(Waits::Rarely, node, read, done);
     }
 
     fn write(
@@ -375,11 +403,13 @@ impl Filesystem for ViewFilesystem {
             return done(written.map_err(errno));
         }
         let data = data.to_vec();
-        self.with_view(
-            node,
-            move |view, kind| view.write(kind, offset, &data),
-            done,
-        );
+        let write = move |open: &Arc<OpenView>, kind| match kind {
+            Kind::Database => open.with_locked_pages(|view, may_notify| {
+                view.write_from_cache(offset, &data, may_notify)
+            }),
+            _ => open.with(|view| view.write(kind, offset, &data)),
+        };
+        self.dispatch(Waits::Rarely, node, write, done);
     }
 
     /// Ends a transaction when its process closes the file or exits. A forked child may keep the
@@ -411,9 +441,10 @@ impl Filesystem for ViewFilesystem {
     ) {
         note!("release", Node::of(inode));
         reply.ok();
-        if let Node::File(view, Kind::Database) = Node::of(inode) {
-            let closed = self.views.remove(view);
-            self.dispatcher.run(Waits::Rarely, move || drop(closed));
+        if let Node::File(view, Kind::Database) = Node::of(inode)
+            && let Some(closed) = self.views.remove(view)
+        {
+            self.dispatcher.run(Waits::Rarely, move || closed.close());
         }
     }
 
@@ -476,6 +507,7 @@ impl Filesystem for ViewFilesystem {
             (Node::File(_, Kind::Index), Lock::Shared) => Waits::Often,
             _ => Waits::Rarely,
         };
+        let change = move |open: &Arc<OpenView>, kind| open.with(|view| change(view, kind));
         self.dispatch(waits, node, change, respond!(reply, () => reply.ok()));
     }
 }

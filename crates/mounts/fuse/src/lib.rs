@@ -26,6 +26,7 @@
 
 mod attachment;
 mod attributes;
+mod cached_inode;
 mod dispatch;
 mod error;
 mod filesystem;

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::{fs, io};
 
 use fuser::{Config, SessionACL};
+use nix::unistd::{SysconfVar, sysconf};
 use sqlrep_extension::direct::{Connection, create_database, greet, read_marker};
 use sqlrep_pages_wire::{BeginMode, Marker, Welcome};
 use sqlrep_user_file::UserFile;
@@ -23,7 +24,7 @@ use crate::owner::Owner;
 use crate::place::Place;
 use crate::probe::Probe;
 use crate::sizes::Sizes;
-use crate::view::Shared;
+use crate::view::{Caches, Shared};
 use crate::volume::Volume;
 
 /// A mounted file system, which serves one cluster. The process must not open the database itself.
@@ -136,7 +137,9 @@ impl Mount {
         place
             .assign(&Owner::of(&marker).map_err(|error| MountError::path(&marker.path, error))?)?;
         // FUSE must be known to work before the application's file is moved.
-        let shared = Arc::new(Shared::new(marker.clone()));
+        let page_bytes = kernel_page_bytes().map_err(MountError::Fuse)?;
+        let caches = Caches::new(page_bytes, welcome.page_size);
+        let shared = Arc::new(Shared::new(marker.clone(), caches));
         *lock(&shared.generation) = options.is_singleton.then_some(0);
         let mount = Self::serve(place, shared, &welcome, probe, options)?;
         if !mount.place.is_linked() {
@@ -210,6 +213,11 @@ impl Mount {
         read_marker(&self.shared.marker.path)
             .is_ok_and(|now| !now.cluster.is_empty() && now.cluster != self.shared.marker.cluster)
     }
+}
+
+fn kernel_page_bytes() -> io::Result<u64> {
+    let bytes = sysconf(SysconfVar::PAGE_SIZE)?.and_then(|it| u64::try_from(it).ok());
+    bytes.ok_or_else(|| io::Error::other("the system doesn't report its page size"))
 }
 
 /// Gives access to those who can use the node's socket, as far as the kernel allows. It lets other

@@ -10,7 +10,9 @@ use std::time::{Duration, SystemTime};
 use fuser::{Errno, Notifier};
 use sqlrep_extension::Error;
 
+use crate::cached_inode::{CachedInode, Permit};
 use crate::index::{Backing, MappedIndex};
+use crate::names::{Kind, Node};
 use crate::probe::Probe;
 use crate::view::{self, Opening, Shared};
 
@@ -23,6 +25,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// A view, and its parts that are accessible while it waits for the node.
 pub(crate) struct OpenView {
     view: Mutex<View>,
+    database: CachedInode,
     pub index: Arc<Backing>,
     /// The owner of the locks on the database file.
     owner: AtomicU64,
@@ -39,6 +42,25 @@ impl OpenView {
         self: &Arc<Self>,
         action: impl FnOnce(&mut View) -> view::Result<T>,
     ) -> Result<T, Errno> {
+        self.run(Some(self.database.permit()), action)
+    }
+
+    /// Like [`with`](Self::with), for a read or a write of the database file. `action` learns
+    /// whether it may make notices.
+    pub(crate) fn with_locked_pages<T>(
+        self: &Arc<Self>,
+        action: impl FnOnce(&mut View, bool) -> view::Result<T>,
+    ) -> Result<T, Errno> {
+        let permit = self.database.try_permit();
+        let may_notify = permit.is_some();
+        self.run(permit, |view| action(view, may_notify))
+    }
+
+    fn run<T>(
+        self: &Arc<Self>,
+        permit: Option<Permit<'_>>,
+        action: impl FnOnce(&mut View) -> view::Result<T>,
+    ) -> Result<T, Errno> {
         let mut view = self.view.lock().map_err(|_| Errno::ENOLINK)?;
         let result = action(&mut view);
         if let Some(interval) = view.exclusion_interval()
@@ -46,7 +68,32 @@ impl OpenView {
         {
             view.stop_program(&format!("no thread can renew it ({error})"));
         }
+        if let Some(permit) = permit {
+            let notices = view.take_notices();
+            drop(view);
+            if let Err(error) = permit.send(&notices) {
+                lock(&self.view).lose_cache(&error);
+                return Err(Errno::ENOLINK);
+            }
+        }
         result.map_err(errno)
+    }
+
+    /// Records that a program has resolved the view's name. A busy view is past its opening.
+    pub(crate) fn note_path_check(&self) {
+        if let Ok(mut view) = self.view.try_lock() {
+            view.note_path_check();
+        }
+    }
+
+    /// Frees the pages of a closed file, which the kernel would keep for as long as the inode.
+    pub(crate) fn close(self: Arc<Self>) {
+        let permit = self.database.permit();
+        let mut view = lock(&self.view);
+        view.clear_cache();
+        if let Err(error) = permit.send(&view.take_notices()) {
+            tracing::debug!(%error, "failed to drop the cache of a closed file");
+        }
     }
 
     /// Starts a thread that checks the view until it leaves exclusive locking mode or is closed,
@@ -118,6 +165,10 @@ impl OpenViews {
         }
     }
 
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
     pub(crate) fn open(&self, view: u64, opening: Opening) {
         let backing = Arc::new(Backing::default());
         let index = MappedIndex {
@@ -126,8 +177,10 @@ impl OpenViews {
             notifier: self.notifier.wait().clone(),
             probe: self.probe.clone(),
         };
+        let inode = Node::File(view, Kind::Database).inode();
         let open = OpenView {
             view: Mutex::new(View::new(self.shared.clone(), index, opening)),
+            database: CachedInode::new(inode, self.notifier.wait().clone()),
             index: backing,
             owner: AtomicU64::new(0),
             checker: Mutex::default(),

@@ -18,6 +18,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+mod cache;
 mod direct_reads;
 mod exclusive;
 mod moves;
@@ -101,7 +102,18 @@ fn run_under_mount(cluster: &Mounted, node: usize, script: &str) -> Run {
 #[test]
 #[ignore = "needs FUSE"]
 fn statements_have_the_same_results_as_on_a_plain_database() {
-    let cluster = Mounted::start(&[]);
+    assert_same_results_as_on_a_plain_database(&[]);
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn statements_have_the_same_results_with_pages_of_another_size_than_the_kernels() {
+    assert_same_results_as_on_a_plain_database(&["--page-size=1024"]);
+    assert_same_results_as_on_a_plain_database(&["--page-size=16384"]);
+}
+
+fn assert_same_results_as_on_a_plain_database(flags: &[&str]) {
+    let cluster = Mounted::start(flags);
     let daemons = [0, 1].map(|node| Daemon::start(&cluster, node));
     let mut command = Command::new("python3");
     command.args(["-c", include_str!("fuse_differential.py"), "sqlite3"]);
@@ -143,8 +155,11 @@ fn transactions_need_few_requests() {
     requests("CREATE TABLE t (x); PRAGMA synchronous = NORMAL");
     assert_eq!(requests("INSERT INTO t VALUES (1)"), 6);
     assert_eq!(requests("SELECT * FROM t"), 2);
-    cluster.nodes[1].execute_ok("INSERT INTO t VALUES (2)");
-    assert_eq!(requests("SELECT * FROM t"), 6);
+    // The kernel asks once for the size of a file that has grown.
+    for expected in [7, 6] {
+        cluster.nodes[1].execute_ok("INSERT INTO t VALUES (2)");
+        assert_eq!(requests("SELECT * FROM t"), expected);
+    }
 }
 
 #[test]

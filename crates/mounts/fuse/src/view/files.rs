@@ -8,6 +8,7 @@ use sqlrep_extension::direct::Scratch;
 use sqlrep_file_format::header::{
     CHANGE_COUNTER, FORMAT_VERSIONS, HEADER_BYTES, PAGE_COUNT, VERSION_VALID_FOR,
 };
+use sqlrep_file_format::page::{set_u32, u32_at};
 use sqlrep_pages_wire::State;
 
 use super::line::Phase;
@@ -21,9 +22,6 @@ const PRIVATE_FIELDS: [Range<usize>; 3] = [
     CHANGE_COUNTER..PAGE_COUNT,
     VERSION_VALID_FOR..HEADER_BYTES,
 ];
-
-/// The offset and the length of the read with which SQLite validates its cache without a WAL.
-const CACHE_TEST: (u64, usize) = (CHANGE_COUNTER as u64, 16);
 
 /// Returns how many of `length` bytes at `offset` a file of `size` bytes has.
 pub(crate) fn available(size: u64, offset: u64, length: usize) -> usize {
@@ -102,7 +100,7 @@ impl<I: Index> View<I> {
     }
 
     /// Returns the size of the database file, and pins it if the program may rely on it.
-    fn database_size(&mut self) -> u64 {
+    pub(super) fn database_size(&mut self) -> u64 {
         let needs_pin = match self.held.database {
             // SQLite's first `fstat` must not wait, because it holds a mutex of its whole process.
             Lock::None => self.is_read_only || self.peeked.is_some(),
@@ -121,6 +119,8 @@ impl<I: Index> View<I> {
         self.check_usable()?;
         self.size_error.take().map_or(Ok(()), Err)?;
         if !self.pages.is_pinned() {
+            // The kernel may keep pages of this state, so the next transaction must reset.
+            self.cached = None;
             self.pin(None)?;
         }
         if self.held.database == Lock::None {
@@ -133,14 +133,7 @@ impl<I: Index> View<I> {
         if self.has_kept_lock() {
             self.exclude_for_kept_lock()?;
         }
-        let mut data = self.read_pinned(offset, length)?;
-        if self.is_wal_hidden && (offset, length) == CACHE_TEST {
-            // SQLite drops its cache, so a connection that keeps its lock has to read again.
-            for byte in &mut data {
-                *byte = !*byte;
-            }
-        }
-        Ok(data)
+        self.read_pinned(offset, length)
     }
 
     /// Serves SQLite's first look at the header, a connection with `immutable=1`, or a copy.
@@ -167,24 +160,39 @@ impl<I: Index> View<I> {
         self.read_pinned(offset, length)
     }
 
-    fn read_pinned(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
+    pub(super) fn read_pinned(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let (length, page_size) = (available(self.bytes(), offset, length), self.page_size());
         let (first, skipped) = self.locate(offset);
+        if length == 0 {
+            return Ok(Vec::new());
+        }
+        // A retry that has waited for the writer would have requested it by now.
+        let only_reads = first > 1 && self.held.is_reading && !self.held.is_writing;
+        if only_reads && self.pages.holds_writer() {
+            self.release_writer();
+        }
         let mut data = vec![0; (skipped + length).next_multiple_of(page_size)];
         for (number, image) in (first..).zip(data.chunks_mut(page_size)) {
-            // A retry that has waited for the writer would have requested it by now.
-            let only_reads = number > 1 && self.held.is_reading && !self.held.is_writing;
-            if only_reads && self.pages.holds_writer() {
-                self.release_writer();
-            }
             self.pages.read(number, image)?;
             if number == 1 {
-                image[FORMAT_VERSIONS].fill(2);
+                self.show_header(image);
             }
         }
         data.truncate(skipped + length);
         data.drain(..skipped);
         Ok(data)
+    }
+
+    /// Gives page 1 the values that SQLite must see.
+    fn show_header(&self, image: &mut [u8]) {
+        image[FORMAT_VERSIONS].fill(2);
+        if self.is_wal_hidden {
+            // Without a WAL, another change counter makes SQLite drop its cache. A connection that
+            // keeps its lock then has to read again.
+            for field in [CHANGE_COUNTER, VERSION_VALID_FOR] {
+                set_u32(image, field, !u32_at(image, field));
+            }
+        }
     }
 
     fn page_size(&self) -> usize {

@@ -8,6 +8,7 @@ use std::time::Instant;
 use sqlrep_extension::Error;
 use sqlrep_pages_wire::{Level, State};
 
+use super::cached_file::CachedFile;
 use super::line::Phase;
 use super::{Index, Result, View, unknown};
 
@@ -17,7 +18,7 @@ const RECOVERY: u64 = 122;
 pub(super) const READ_FIRST: u64 = 123;
 const READ_LAST: u64 = 127;
 /// The byte that each user of the index locks, so that the first one can rebuild the index.
-const IN_USE: u64 = 128;
+pub(super) const IN_USE: u64 = 128;
 
 const PENDING: u64 = 0x4000_0000;
 const RESERVED: u64 = PENDING + 1;
@@ -50,7 +51,7 @@ pub(super) struct Held {
     /// After a reset, SQLite releases its read lock and takes another one, for the same pin.
     is_relocking: bool,
     /// The file handle that has locked [`IN_USE`].
-    user: Option<u64>,
+    pub user: Option<u64>,
 }
 
 impl<I: Index> View<I> {
@@ -69,6 +70,7 @@ impl<I: Index> View<I> {
         lock: Lock,
         clock: fn() -> Instant,
     ) -> Result<()> {
+        self.check_cache()?;
         match ((*bytes.start(), *bytes.end()), lock) {
             ((READ_FIRST..=READ_LAST, _), Lock::Shared) => self.begin_read(clock),
             ((READ_FIRST..=READ_LAST, _), Lock::None) => self.end_read(),
@@ -98,10 +100,12 @@ impl<I: Index> View<I> {
         lock: Lock,
         clock: fn() -> Instant,
     ) -> Result<()> {
+        self.check_cache()?;
         match (start, lock) {
             (SHARED, Lock::Shared) => {
                 if self.held.database == Lock::None {
                     self.end();
+                    self.clear_cache();
                     self.peeked = None;
                 }
                 self.pages.end_exclusion();
@@ -199,6 +203,9 @@ impl<I: Index> View<I> {
     pub(super) fn begin(&mut self, clock: fn() -> Instant, is_writing: bool) {
         self.end();
         self.held.is_writer = false;
+        if self.file.as_mut().is_some_and(CachedFile::begin) {
+            self.cached = None;
+        }
         if let Err(error) = self.try_begin(clock, is_writing) {
             self.end();
             self.fail(&error);
@@ -260,6 +267,9 @@ impl<I: Index> View<I> {
             return Err(Error::Busy);
         }
         self.pages.reserve()?;
+        if let Some(file) = &mut self.file {
+            file.shrink_for_writer();
+        }
         self.seat.lead(Phase::Working);
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! The database file shows a pinned state in WAL mode, and the WAL has only this connection's
 //! frames. A *reset* empties the WAL and stores a new index header, which makes SQLite drop its
-//! page cache.
+//! page cache. It also drops the [kernel's cache](cache) of the database file.
 //!
 //! Invariants:
 //!
@@ -14,6 +14,8 @@
 //! After each write transaction, the index is compared with the committed frames, so that a commit
 //! that wasn't recognized can't go unnoticed.
 
+mod cache;
+mod cached_file;
 mod exclusive;
 mod files;
 mod line;
@@ -34,6 +36,9 @@ use sqlrep_file_format::wal_index::IndexHeader;
 use sqlrep_pages_wire::{Level, Marker, State};
 
 use crate::program::Program;
+pub(crate) use cache::{Caches, Notice};
+use cached_file::CachedFile;
+pub(crate) use cached_file::SizeUse;
 pub(crate) use files::{available, bytes};
 use line::{Line, Seat};
 pub(crate) use locks::Lock;
@@ -59,6 +64,7 @@ pub(crate) struct Shared {
     pub marker: Marker,
     /// The generation of a singleton that new connections get, unless they have their own.
     pub generation: Mutex<Option<u64>>,
+    pub caches: Arc<Caches>,
     /// Whether the program must not continue, because SQLite has a stale cache or has reported a
     /// commit that the cluster didn't get.
     is_disabled: AtomicBool,
@@ -68,9 +74,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(marker: Marker) -> Self {
+    pub(crate) fn new(marker: Marker, caches: Caches) -> Self {
         Self {
             marker,
+            caches: Arc::new(caches),
             generation: Mutex::default(),
             is_disabled: AtomicBool::new(false),
             line: Arc::default(),
@@ -89,6 +96,8 @@ pub(crate) struct Opening {
     pub shape: State,
     /// Whether the file is opened read-only, as by a program that copies it.
     pub is_read_only: bool,
+    /// Whether the kernel caches the database file.
+    pub is_cached: bool,
     /// The size that the program has learned from `stat`.
     pub told: Option<u64>,
     /// The ID and name of the program's process, if the daemon can see it.
@@ -103,6 +112,8 @@ pub(crate) struct View<I> {
     program: Arc<Program>,
     index: I,
     wal: Wal,
+    /// Present if the kernel caches the database file.
+    file: Option<CachedFile>,
     /// The rollback journal, which SQLite uses while it tries to leave WAL mode. It has no effect.
     journal: Option<Scratch>,
     held: locks::Held,
@@ -146,6 +157,7 @@ impl<I: Index> View<I> {
                 .on_behalf_of(opening.application)
                 .with_generation(opening.generation.or(generation)),
             seat: Seat::new(&shared.line, Instant::now),
+            file: (opening.is_cached).then(|| CachedFile::new(shared.caches.clone())),
             shared,
             index,
             wal: Wal::new(shape.page_size),
@@ -199,6 +211,7 @@ impl<I: Index> View<I> {
     fn reset(&mut self) {
         self.change = self.change.wrapping_add(1);
         (self.wal, self.cached, self.blank) = (Wal::new(self.shape.page_size), None, None);
+        self.clear_cache();
         if let Err(error) = self.index.reset(self.change, &self.shape) {
             // SQLite would continue with its cache, whatever this request returns.
             self.disable(&format!("failed to reset a WAL index: {error}"));
@@ -227,6 +240,7 @@ impl<I: Index> View<I> {
 
     fn check_usable(&self) -> Result<()> {
         self.check_enabled()?;
+        self.check_cache()?;
         match self.has_failed {
             true => Err(Error::Unavailable("the transaction has failed".into())),
             false => Ok(()),

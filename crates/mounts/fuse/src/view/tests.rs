@@ -1,5 +1,6 @@
 //! Replays SQLite's requests against a view, without FUSE. The node is the extension's stand-in.
 
+mod cache;
 #[path = "../../../extension/tests/extension/stand_in.rs"]
 #[allow(dead_code, reason = "the extension's tests use the rest")]
 mod stand_in;
@@ -53,7 +54,8 @@ struct Sqlite {
 fn start() -> (Node, Arc<Shared>) {
     let node = Node::with_page_size(512);
     let marker = node.marker("db", |marker| marker.wait = Duration::from_millis(100));
-    (node, Arc::new(Shared::new(read_marker(&marker).unwrap())))
+    let shared = Shared::new(read_marker(&marker).unwrap(), Caches::new(512, 512));
+    (node, Arc::new(shared))
 }
 
 impl Sqlite {
@@ -66,6 +68,7 @@ impl Sqlite {
         let opening = Opening {
             shape,
             is_read_only: true,
+            is_cached: false,
             told,
             application: None,
             generation: None,
