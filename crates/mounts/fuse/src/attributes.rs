@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use fuser::{FileAttr, FileType};
+use sqlrep_file_format::wal;
 
 use crate::names::{Kind, Node};
 
@@ -43,10 +44,23 @@ impl Access {
     }
 }
 
-/// Returns how long the kernel may cache a node's name and attributes.
-pub(crate) fn lifetime(node: Node) -> Duration {
+/// The lifetime of what changes only through the kernel, which then discards its copy.
+const LONG: Duration = Duration::from_secs(3600);
+
+/// Returns how long the kernel may cache a node's name.
+pub(crate) fn name_lifetime(node: Node) -> Duration {
     match node {
-        Node::Root | Node::Views | Node::File(_, Kind::Link) => Duration::from_secs(3600),
-        Node::File(..) => Duration::ZERO,
+        // The first becomes a link, and the second disappears with the database's lock.
+        Node::File(_, Kind::Database | Kind::Journal) => Duration::ZERO,
+        _ => LONG,
+    }
+}
+
+/// Returns how long the kernel may cache the attributes of a node that has `size` bytes.
+pub(crate) fn attribute_lifetime(node: Node, size: u64) -> Duration {
+    match node {
+        // A reset returns the WAL to the size of its header.
+        Node::File(_, Kind::Wal) if size != wal::HEADER_BYTES as u64 => Duration::ZERO,
+        _ => name_lifetime(node),
     }
 }

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
@@ -17,7 +17,7 @@ use fuser::{
 };
 use nix::libc::O_NOFOLLOW;
 
-use crate::attributes::{Access, lifetime};
+use crate::attributes::{Access, attribute_lifetime, name_lifetime};
 use crate::dispatch::{Dispatcher, Waits};
 use crate::names::{Kind, Names, Node, file_name};
 use crate::open_views::{OpenView, OpenViews, View, errno, lock};
@@ -52,6 +52,16 @@ fn explain_creation(name: &OsStr) -> &'static str {
              database_list reports; give it a path in the database's own directory"
         }
     }
+}
+
+fn reply_entry(reply: ReplyEntry, node: Node, mut found: FileAttr) {
+    found.ino = node.inode();
+    let lifetime = attribute_lifetime(node, found.size);
+    reply.entry_with_ttls(&lifetime, &name_lifetime(node), &found, Generation(0));
+}
+
+fn reply_attributes(reply: ReplyAttr, node: Node, found: &FileAttr) {
+    reply.attr(&attribute_lifetime(node, found.size), found);
 }
 
 /// Logs a request. The log shows what an unknown SQLite does, and tests count its lines.
@@ -221,9 +231,7 @@ impl Filesystem for ViewFilesystem {
         note!("lookup", name);
         match self.resolve(parent, name) {
             Ok(node) => {
-                let (ino, lifetime) = (node.inode(), lifetime(node));
-                let entry = move |found| FileAttr { ino, ..found };
-                let done = respond!(reply, it => reply.entry(&lifetime, &entry(it), Generation(0)));
+                let done = respond!(reply, found => reply_entry(reply, node, found));
                 self.describe(request, node, SizeUse::Kernel, done);
             }
             Err(errno) => reply.error(errno),
@@ -239,7 +247,7 @@ impl Filesystem for ViewFilesystem {
             request,
             node,
             purpose,
-            respond!(reply, it => reply.attr(&lifetime(node), &it)),
+            respond!(reply, it => reply_attributes(reply, node, &it)),
         );
     }
 
@@ -256,12 +264,12 @@ impl Filesystem for ViewFilesystem {
         note!("setattr", node, changes.size);
         // SQLite copies the database's owner and mode to its other files, which already have them.
         let Some(size) = changes.size else {
-            let done = respond!(reply, it => reply.attr(&lifetime(node), &it));
+            let done = respond!(reply, it => reply_attributes(reply, node, &it));
             return self.describe(request, node, SizeUse::Kernel, done);
         };
         let truncate = move |view: &mut View, kind| view.truncate(kind, size);
         let found = move || access.attributes(node, size, SystemTime::now());
-        let done = respond!(reply, () => reply.attr(&lifetime(node), &found()));
+        let done = respond!(reply, () => reply.attr(&Duration::ZERO, &found()));
         self.with_view(node, truncate, done);
     }
 
@@ -337,7 +345,7 @@ impl Filesystem for ViewFilesystem {
             return reply.error(Errno::EPERM);
         };
         let (handle, flags) = self.handle(node, false);
-        let (lifetime, zero) = (lifetime(node), Generation(0));
+        let (lifetime, zero) = (Duration::ZERO, Generation(0));
         let found = self.access.attributes(node, 0, SystemTime::now());
         let done = respond!(reply, () => reply.created(&lifetime, &found, zero, handle, flags));
         self.with_view(node, |view, kind| view.set_exists(kind, true), done);

@@ -44,7 +44,9 @@ impl<I: Index> View<I> {
     }
 
     pub(crate) fn read(&mut self, kind: Kind, offset: u64, length: usize) -> Result<Vec<u8>> {
-        self.blank = None;
+        if self.held.database != Lock::None {
+            self.blank = None;
+        }
         self.pages.note_read()?;
         if kind == Kind::Database {
             return self.read_database(offset, length);

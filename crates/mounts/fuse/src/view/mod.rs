@@ -123,8 +123,8 @@ pub(crate) struct View<I> {
     shape: State,
     /// The state that SQLite has cached, if it is known.
     cached: Option<State>,
-    /// The state that the index was reset to after the last transaction, if SQLite has read nothing
-    /// since. That index fits every state of the same size.
+    /// The state that the index was reset to outside a transaction, if SQLite has read nothing with
+    /// a lock since. That index fits every state of the same size.
     blank: Option<State>,
     /// The state whose header was read without a lock. It isn't pinned, because the connection may
     /// stay idle for long.
@@ -178,6 +178,7 @@ impl<I: Index> View<I> {
             is_checkpointed: false,
         };
         view.reset();
+        view.blank = Some(shape);
         view
     }
 

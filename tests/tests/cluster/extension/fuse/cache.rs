@@ -148,6 +148,25 @@ fn a_scan_needs_few_requests_and_its_repetition_none_unless_it_has_the_writer() 
 
 #[test]
 #[ignore = "needs FUSE"]
+fn a_new_connection_needs_few_requests_for_its_wal_and_index() {
+    let cluster = start(&[], 1);
+    let daemon = start_tracing(&cluster);
+    assert_eq!(super::number(&daemon.open(), SUM), Ok(1));
+    let log = daemon.log();
+    let count = |request: &str, file: &str| {
+        let is_match = |line: &&str| line.contains(request) && line.contains(file);
+        log.lines().filter(is_match).count()
+    };
+    let lookups = ["-wal", "-shm"].map(|file| count("request lookup", file));
+    let stats = ["Wal", "Index"].map(|file| count("request getattr", file));
+    assert!(
+        lookups == [1, 1] && stats.iter().all(|it| *it <= 1),
+        "{log}"
+    );
+}
+
+#[test]
+#[ignore = "needs FUSE"]
 fn a_program_with_mmap_size_gets_errors_during_an_outage() {
     let mut cluster = start(&[], 2000);
     let daemon = start_impatient(&cluster);
@@ -189,7 +208,6 @@ fn a_program_that_maps_the_file_in_exclusive_mode_is_stopped_as_without_a_mappin
     let mut program = Program::connect(&daemon, &format!("'locking_mode = EXCLUSIVE', {MMAP}"));
     assert_eq!(program.sql(SUM), "2000");
     assert_eq!(program.eval("mapped_pages() > 100"), "True");
-    // The program must be reading before the daemon notices the outage and pauses it.
     program.send(&format!(
         "[(evict(), sql({SUM:?})) for _ in range(100_000)]"
     ));
