@@ -15,6 +15,9 @@ pub struct Capabilities {
     /// Whether the node tells a restarted member the ages of the idempotency keys.
     #[doc(hidden)]
     pub key_ages: bool,
+    /// Whether the node copies the pages that a load omits from the database that it replaces.
+    #[doc(hidden)]
+    pub unchanged_pages: bool,
     /// Whether the node takes the retention of its backup from the cluster's settings.
     #[doc(hidden)]
     pub retention: bool,
@@ -47,6 +50,7 @@ impl Capabilities {
             extensions: find("extensions").is_some(),
             key_expiry: find("expiry").is_some(),
             key_ages: find("ages").is_some(),
+            unchanged_pages: find("unchanged").is_some(),
             retention: find("keep").is_some(),
             retention_ms: find("keep").and_then(|value| value.parse().ok()),
             leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
@@ -82,6 +86,7 @@ impl Capabilities {
             self.extensions.then(|| "+extensions".to_owned()),
             self.key_expiry.then(|| "+expiry".to_owned()),
             self.key_ages.then(|| "+ages".to_owned()),
+            self.unchanged_pages.then(|| "+unchanged".to_owned()),
             self.retention.then(|| match self.retention_ms {
                 Some(ms) => format!("+keep.{ms}"),
                 None => "+keep".to_owned(),
@@ -106,6 +111,7 @@ mod tests {
             extensions: true,
             key_expiry: false,
             key_ages: false,
+            unchanged_pages: false,
             retention: false,
             retention_ms: None,
             leader_priority: -2,
@@ -122,6 +128,7 @@ mod tests {
             "v1+extensions",
             "v1+expiry",
             "v1+ages",
+            "v1+unchanged",
             "v1+keep",
             "v1+keep.0",
             "v1+seed+rules.4",

@@ -64,6 +64,7 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     own.initial_data = options.has_initial_data;
     own.extensions = !options.extensions.is_empty();
     own.key_ages = true;
+    own.unchanged_pages = true;
     own.retention = true;
     own.retention_ms = options.own_retention().map(|retention| retention.0);
     own.leader_priority = options.leader_priority;

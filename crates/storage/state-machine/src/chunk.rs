@@ -60,7 +60,18 @@
 //! | 6 | n | the body of a kind 1 chunk (from offset 2 up to its hash) as an LZ4 block |
 //! | end | 8 | xxh3 |
 //!
-//! The range of pages that a chunk covers does not depend on the receiver's local pages.
+//! Pages that a load copies from the database that it replaces:
+//!
+//! | offset | size | field |
+//! | ---: | ---: | --- |
+//! | 0 | 1 | format version, 1 |
+//! | 1 | 1 | kind, 7 |
+//! | 2 | 8 | checksum of that database |
+//! | 10 | 4 | number of the first page |
+//! | 14 | 2 | number of pages |
+//! | 16 | 8 | xxh3 |
+//!
+//! The range of pages that a snapshot's chunk covers does not depend on the receiver's local pages.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_store::{Checksum, PageCount, PageNumber, PageSize};
@@ -77,6 +88,7 @@ const RUNS: u8 = 4;
 const COMPRESSED: u8 = 5;
 /// See [`crate::named_transfer`].
 const NAMED_DATABASE: u8 = 6;
+const UNCHANGED: u8 = 7;
 const HEADER_BYTES: usize = 20;
 const HASH_BYTES: usize = 8;
 
@@ -112,6 +124,8 @@ pub(crate) enum Chunk<'a> {
     Compressed(&'a [u8]),
     /// The description of a named database, which precedes its pages.
     NamedDatabase(&'a [u8]),
+    /// Pages that are the same as in the database with this checksum. None of them is sent.
+    Unchanged(Checksum, Run),
 }
 
 /// A run of consecutive pages: first the pages that the receiver already has, then the pages whose
@@ -263,6 +277,27 @@ pub(crate) fn put_run(out: &mut BytesMut, run: &Run) {
     out.put_u16_le(run.sent);
 }
 
+/// Encodes `count` pages from `first` on that are the same as in the database `base`.
+pub(crate) fn encode_unchanged(base: Checksum, first: PageNumber, count: u16) -> Bytes {
+    let mut out = BytesMut::from(&[FORMAT, UNCHANGED][..]);
+    out.put_u64_le(base.0);
+    out.put_u32_le(first.get());
+    out.put_u16_le(count);
+    seal(out)
+}
+
+fn decode_unchanged(rest: &[u8]) -> Option<Chunk<'_>> {
+    let (base, rest) = rest.split_first_chunk()?;
+    let (first, count) = rest.split_first_chunk()?;
+    let run = Run {
+        first: u32::from_le_bytes(*first),
+        local: u16::from_le_bytes(count.try_into().ok()?),
+        sent: 0,
+    };
+    let is_valid = run.first > 0 && run.first.checked_add(run.local.into()).is_some();
+    is_valid.then(|| Chunk::Unchanged(Checksum(u64::from_le_bytes(*base)), run))
+}
+
 pub(crate) fn begin_named() -> BytesMut {
     BytesMut::from(&[FORMAT, NAMED_DATABASE][..])
 }
@@ -301,6 +336,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Chunk<'_>, String> {
         [FORMAT, PAGES, rest @ ..] => Ok(Chunk::Pages(rest)),
         [FORMAT, COMPRESSED, rest @ ..] => Ok(Chunk::Compressed(rest)),
         [FORMAT, NAMED_DATABASE, rest @ ..] => Ok(Chunk::NamedDatabase(rest)),
+        [FORMAT, UNCHANGED, rest @ ..] => {
+            decode_unchanged(rest).ok_or_else(|| "invalid range of unchanged pages".to_owned())
+        }
         [FORMAT, kind, ..] => Err(format!("unknown chunk kind {kind}")),
         [format, ..] => Err(format!(
             "unsupported snapshot format {format}; this release reads {FORMAT}"
@@ -447,6 +485,27 @@ mod tests {
 
     fn run((first, local, sent): (u32, u16, u16)) -> Run {
         Run { first, local, sent }
+    }
+
+    #[test]
+    fn unchanged_pages_have_fixed_bytes() {
+        let chunk = encode_unchanged(Checksum(9), PageNumber::new(0x102).unwrap(), 3);
+        assert_eq!(
+            chunk[..16],
+            [1, 7, 9, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 3, 0]
+        );
+        assert_eq!(
+            decode(&chunk),
+            Ok(Chunk::Unchanged(Checksum(9), run((0x102, 3, 0))))
+        );
+        assert!(
+            decode(&encode_unchanged(
+                Checksum(9),
+                PageNumber::new(u32::MAX).unwrap(),
+                3
+            ))
+            .is_err()
+        );
     }
 
     /// Builds a chunk of runs with zero-filled images and a valid hash.

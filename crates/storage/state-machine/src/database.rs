@@ -92,6 +92,7 @@ impl DatabaseImage {
             checksum: self.pin.end().checksum,
             input: Input::Pinned(self.pin),
             time: Bytes::new(),
+            base: None,
             next: None,
         }
     }
@@ -110,6 +111,8 @@ pub struct DatabaseChunks {
     checksum: Checksum,
     /// The encoded time of the load, or nothing.
     time: Bytes,
+    /// The state from which the receivers copy the pages that are unchanged.
+    base: Option<Pin>,
     /// The next page to read, or `None` until the header has been returned.
     next: Option<u32>,
 }
@@ -133,6 +136,7 @@ impl DatabaseChunks {
             pages: PageCount(pages),
             checksum: Checksum(0),
             time: Bytes::new(),
+            base: None,
             next: None,
         };
         chunks.checksum = chunks.compute_checksum()?;
@@ -143,6 +147,25 @@ impl DatabaseChunks {
     /// last write.
     pub fn set_time(&mut self, time: UnixMillis) {
         self.time = Bytes::copy_from_slice(&time.0.to_le_bytes());
+    }
+
+    /// Omits the pages that are the same in `base`. The load must be conditional on that state, and
+    /// every receiver must support such chunks.
+    pub fn omit_pages_of(&mut self, base: DatabaseImage) {
+        self.base = Some(base.pin);
+    }
+
+    /// Returns the checksum of the base, if it has this image of `page`.
+    fn base_with(&self, page: PageNumber, image: &[u8]) -> Option<Checksum> {
+        let base = self
+            .base
+            .as_ref()
+            .filter(|base| base.end().pages.contains(page))?;
+        // If the pin has been revoked, the remaining pages are sent.
+        let is_same = base
+            .hash(page)
+            .is_ok_and(|hash| hash == page_hash(page, image));
+        is_same.then_some(base.end().checksum)
     }
 
     fn compute_checksum(&self) -> Result<Checksum, ReplicaError> {
@@ -218,21 +241,36 @@ impl DatabaseChunks {
                 mode: self.time.clone(),
             })));
         };
-        let pages: Vec<PageNumber> = self
-            .from(first)
-            .take(chunk::pages_max(self.page_size))
-            .collect();
-        let Some(last) = pages.last() else {
+        let mut pages = self.from(first).take(chunk::pages_max(self.page_size));
+        let Some(first) = pages.next() else {
             return Ok(None);
         };
-        self.next = Some(last.get() + 1);
         let (mut out, mut image): (BytesMut, _) = (chunk::begin_pages(), self.blank());
-        for page in pages {
-            self.read(page, &mut image)?;
-            out.put_u32_le(page.get());
-            out.put_slice(&image);
+        self.read(first, &mut image)?;
+        let base = self.base_with(first, &image);
+        let (mut page, mut count) = (first, 0);
+        // A chunk has either images or a range of unchanged pages, which excludes the lock page.
+        loop {
+            if base.is_none() {
+                out.put_u32_le(page.get());
+                out.put_slice(&image);
+            }
+            count += 1;
+            self.next = Some(page.get() + 1);
+            let follows = |next: &PageNumber| base.is_none() || next.get() == page.get() + 1;
+            let Some(next) = pages.next().filter(follows) else {
+                break;
+            };
+            self.read(next, &mut image)?;
+            if self.base_with(next, &image) != base {
+                break;
+            }
+            page = next;
         }
-        Ok(Some(chunk::compress(out)))
+        Ok(Some(match base {
+            Some(base) => chunk::encode_unchanged(base, first, count),
+            None => chunk::compress(out),
+        }))
     }
 
     /// Restarts from the first chunk.

@@ -2,7 +2,7 @@
 
 use sqlrep_core::{MachineError, Retry};
 use sqlrep_sql::SqlFailure;
-use sqlrep_store::{PageNumber, StoreError};
+use sqlrep_store::{Checksum, PageNumber, StoreError};
 use sqlrep_vfs::VfsError;
 
 /// A local failure that prevents this node from applying entries or serving reads. It is never
@@ -42,6 +42,14 @@ pub enum ReplicaError {
         /// Number of corrupt pages.
         count: usize,
     },
+    /// A load copies pages from a state that this node doesn't have.
+    #[error("the load copies pages from a database with the checksum {base}, but found {found}")]
+    OtherBase {
+        /// The checksum that the load requires.
+        base: Checksum,
+        /// The checksum of this node's database.
+        found: Checksum,
+    },
     /// The pages of the durable state are no longer available. Only the newest snapshot can be
     /// sent.
     #[error(
@@ -60,7 +68,9 @@ impl ReplicaError {
             Self::Vfs(error) => error.retry(),
             Self::Sql(error) => error.retry(),
             Self::Snapshot { .. } | Self::NotHeld => Retry::Safe,
-            Self::Closed | Self::Message { .. } | Self::Damaged { .. } => Retry::Useless,
+            Self::Closed | Self::Message { .. } | Self::Damaged { .. } | Self::OtherBase { .. } => {
+                Retry::Useless
+            }
         }
     }
 
@@ -103,6 +113,7 @@ impl ReplicaError {
             Self::Vfs(_)
             | Self::Snapshot { .. }
             | Self::Damaged { .. }
+            | Self::OtherBase { .. }
             | Self::NotHeld
             | Self::Closed
             | Self::Message { .. } => false,

@@ -19,7 +19,7 @@ use bytes::{Bytes, BytesMut};
 use sqlrep_core::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
 use sqlrep_env::{Executor, Lock, UnixMillis};
 use sqlrep_store::{
-    InstallEnd, Installer, Metadata, Pin, PinKind, Store, Table, TableChunks, TenantPins,
+    Checksum, InstallEnd, Installer, Metadata, Pin, PinKind, Store, Table, TableChunks, TenantPins,
 };
 use std::sync::Arc;
 
@@ -299,6 +299,7 @@ impl Sink {
                 let snapshot = active_installer(&mut self.state)?;
                 (self.named_databases).begin(body, (&self.store, &*self.executor), snapshot)
             }
+            Chunk::Unchanged(base, run) => self.copy_unchanged(base, run),
             Chunk::Runs(body) => {
                 let page_size = self.store.page_size();
                 let runs = chunk::parse_runs(body, page_size).map_err(damaged)?;
@@ -314,6 +315,26 @@ impl Sink {
         for page in chunk::parse_pages(body, self.store.page_size()).map_err(damaged)? {
             let (number, image) = page.map_err(damaged)?;
             installer.write(number, image)?;
+        }
+        Ok(())
+    }
+
+    /// Copies pages from this node's database. If that isn't `base`, either a write has invalidated
+    /// the load, or this node has diverged and needs a repair.
+    fn copy_unchanged(&mut self, base: Checksum, run: Run) -> Result<(), ReplicaError> {
+        let installer = active_installer(&mut self.state)?;
+        let own = self.store.pin(PinKind::Snapshot);
+        let found = own.end().checksum;
+        if found != base {
+            return Err(ReplicaError::OtherBase { base, found });
+        }
+        let mut image = vec![0; own.page_size().bytes() as usize];
+        for page in run.local() {
+            if !own.end().pages.contains(page) || page == own.page_size().lock_page() {
+                return Err(damaged(format!("the database has no page {page} to copy")));
+            }
+            own.read(page, 0, &mut image)?;
+            installer.write(page, &image)?;
         }
         Ok(())
     }

@@ -87,6 +87,12 @@ impl Peers {
         }
     }
 
+    /// Returns whether every member is known to support a load that omits unchanged pages.
+    pub fn all_copy_unchanged_pages(&self) -> bool {
+        let others = self.members_where(|peer| !peer.is_some_and(|peer| peer.unchanged_pages));
+        others.is_empty()
+    }
+
     /// Contacts the other members, and returns whether one is known to have an earlier SQLite.
     pub async fn has_earlier_sqlite(&self) -> bool {
         let others = self.members_where(|_| true).into_iter();

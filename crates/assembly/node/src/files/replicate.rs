@@ -23,6 +23,10 @@ use tokio::time::Instant;
 /// concurrent writes.
 const PART_BYTES: usize = 2 << 20;
 
+/// Maximum number of pages in a part. Unchanged pages take no space in it, but every node copies
+/// them while it applies the part.
+const PART_PAGES_MAX: u32 = 4096;
+
 /// Number of parts that the leader replicates at once. A third would only delay concurrent writes.
 const PARTS_IN_FLIGHT: usize = 2;
 
@@ -372,6 +376,7 @@ impl Part {
         let (pages, before) = from.progress();
         let (mut chunks, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_min
+            && from.progress().1 - before < PART_PAGES_MAX
             && let Some(chunk) = from.next_chunk()?
         {
             bytes += chunk.len();

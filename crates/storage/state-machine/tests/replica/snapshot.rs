@@ -546,3 +546,47 @@ fn pinned_reader_survives_an_install() {
     assert!(String::from_utf8_lossy(&image).contains("old"));
     assert_eq!(to.rows(), "100/100");
 }
+
+/// Returns the chunks of a load that undoes the entry `sql`.
+fn load_of_differences(node: &mut Node, sql: &str) -> Vec<Vec<u8>> {
+    let mut load = node.replica.image().into_chunks();
+    node.entry(2, sql, true);
+    node.close_writer();
+    load.omit_pages_of(node.replica.image());
+    let chunks = std::iter::from_fn(|| load.next_chunk().unwrap());
+    chunks.map(|chunk| chunk.to_vec()).collect()
+}
+
+fn receive_load(node: &Node) -> sqlrep_state_machine::Sink {
+    node.replica.receive(AppliedState {
+        id: Some(id(9)),
+        ..AppliedState::default()
+    })
+}
+
+#[test]
+fn a_load_copies_the_pages_that_the_replaced_database_has() {
+    for sql in [
+        "UPDATE t SET b = 'x' WHERE rowid = 50",
+        "INSERT INTO t SELECT NULL, b FROM t",
+        "DELETE FROM t WHERE rowid > 10; VACUUM",
+    ] {
+        let mut node = Node::filled(1);
+        let pages = node.anchor_pages();
+        let chunks = load_of_differences(&mut node, sql);
+        let mut sink = receive_load(&node);
+        fill(&mut sink, &chunks).unwrap();
+        node.replica.install(sink).unwrap();
+        assert!(node.anchor_pages() == pages, "{sql}");
+    }
+}
+
+#[test]
+fn a_load_copies_no_page_from_another_state() {
+    let mut node = Node::filled(1);
+    let chunks = load_of_differences(&mut node, "UPDATE t SET b = 'x' WHERE rowid = 50");
+    node.entry(3, "UPDATE t SET b = 'y' WHERE rowid = 50", true);
+    let mut sink = receive_load(&node);
+    let error = chunks.iter().find_map(|chunk| sink.write(chunk).err());
+    assert_eq!(error.unwrap().retry, Retry::Useless);
+}

@@ -83,14 +83,18 @@ impl Replacer<'_> {
     }
 
     /// Replaces the cluster's database. With `base`, fails with [`FileError::Conflict`] unless the
-    /// database has that checksum.
+    /// database has that checksum, and replicates only the pages that differ from it.
     pub(crate) async fn replace(
         &self,
-        Prepared(ready): Prepared,
+        Prepared(mut ready): Prepared,
         base: Option<u64>,
     ) -> Result<LogIndex, FileError> {
         let loads = self.loads;
         loads.check_size(&ready.chunks)?;
+        let current = Some(loads.storage.replica.image()).filter(|it| Some(it.checksum()) == base);
+        if let Some(current) = current.filter(|_| loads.peers.all_copy_unchanged_pages()) {
+            ready.chunks.omit_pages_of(current);
+        }
         let entry = Box::pin(loads.replicator.replicate(ready.chunks, base)).await?;
         loads.inspect(entry.index).await;
         Ok(entry.index)

@@ -126,6 +126,31 @@ async fn a_rewind_can_be_undone_after_compaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_replicates_only_the_pages_that_differ() {
+    for mode in [Mode::Page, Mode::Statement] {
+        let fixture = Box::pin(Fixture::start(mode)).await;
+        let node = fixture.cluster.node(0);
+        let fill = Request::execute("UPDATE t SET x = randomblob(2000000)");
+        node.execute(fill).await.unwrap();
+        let index = fixture.cluster.write(2).await;
+        node.admin().backed_up(index, LIMIT).await.unwrap();
+        let newest = Plan::find(&fixture.store, Goal::Newest).await.unwrap();
+        let back = RewindOptions {
+            target: RewindTarget::Txid(newest.txid.0),
+            ..fixture.back
+        };
+        fixture.cluster.write(3).await;
+        let log_bytes = || node.status().metrics["log_written_bytes_total"];
+        let before = log_bytes();
+        fixture.rewind(back).await.unwrap();
+        assert_eq!(fixture.ids_after_write(4).await, [1, 2, 4]);
+        let bytes = log_bytes() - before;
+        assert!(bytes < 200_000.0, "{bytes}");
+        fixture.cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_state_that_cannot_be_backed_up_is_not_replaced() {
     let fixture = Box::pin(Fixture::start(Mode::Page)).await;
     fixture.ids_after_write(2).await;
