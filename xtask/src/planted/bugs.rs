@@ -30,7 +30,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-pub(super) const BUGS: [(&str, Test); 66] = [
+pub(super) const BUGS: [(&str, Test); 68] = [
     (
         "hash-outlives-its-page",
         within(
