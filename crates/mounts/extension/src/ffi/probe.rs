@@ -190,7 +190,9 @@ impl Database {
         // SAFETY: The name is a C string, and the output pointer is valid.
         let code =
             unsafe { (api.open)(c":memory:".as_ptr(), &raw mut db, OPEN_FLAGS, ptr::null()) };
-        Some(Self { api, db }).filter(|_| code == types::OK)
+        // A failed open also returns a handle, which must be closed.
+        let database = Self { api, db };
+        (code == types::OK).then_some(database)
     }
 
     fn execute(&self, sql: &CStr) -> Option<()> {
