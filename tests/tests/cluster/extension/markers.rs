@@ -1,6 +1,6 @@
 //! An application gets the database that its marker stands for, or an error.
 
-use super::application::Application::Bundled;
+use super::application::Application::{self, Bundled};
 use super::application::Library;
 use super::mounted::Mounted;
 use crate::backups::continuous::write_durably;
@@ -105,9 +105,15 @@ fn moved_out_database_is_an_ordinary_file() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
     start(node, &[]);
-    Bundled.open(path(node)).run(CREATE);
+    let application = Application::python();
+    application.open(path(node)).run(CREATE);
     let address = format!("--addr=http://{}", node.http);
-    let run = sqlrep(&["backup", path(node).to_str().unwrap(), &address], "");
+    let move_out = || sqlrep(&["backup", path(node).to_str().unwrap(), &address], "");
+    // The library keeps its link to the node between connections.
+    let run = move_out();
+    assert!(run.code == Some(1) && run.err.contains("in use"), "{run:?}");
+    drop(application);
+    let run = move_out();
     assert_eq!(run.code, Some(0), "{run:?}");
     assert!(node.stop().success());
     assert_eq!(Bundled.open(path(node)).run(READ), "kept");
