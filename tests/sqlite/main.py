@@ -43,7 +43,7 @@ def parse_options() -> argparse.Namespace:
         action="append",
         default=[],
         metavar="FLAG",
-        help="a flag for the nodes, as in --node-flag=--mount-commits=chained; may be repeated",
+        help="a flag for the nodes, as in --node-flag=--mount-commits=separate; may be repeated",
     )
     parser.add_argument(
         "--timeout", type=float, default=300, metavar="SECONDS", help="limit for one run of a file"

@@ -5,8 +5,8 @@
 use super::CONTRIBUTORS_DIRECTORY;
 use crate::tree::Tree;
 
-/// Maximum number of words in the users' manual. Lower it whenever the manual shrinks, to 70,000.
-const MANUAL_WORDS_MAX: usize = 70_400;
+/// Maximum number of words in the users' manual.
+const MANUAL_WORDS_MAX: usize = 70_000;
 
 /// Maximum number of words in the contributors' pages.
 const CONTRIBUTORS_WORDS_MAX: usize = 20_000;
