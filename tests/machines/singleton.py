@@ -56,7 +56,9 @@ def check_sandbox(machine: Machine) -> None:
 def check_stray_database(site: Deployment) -> None:
     """The file is outside the service's directories, and is open only for a moment."""
     active = site.active()
-    join = "for it in $(find /sys/fs/cgroup -name pocketbase.service); do echo $$ > $it/cgroup.procs"
+    join = (
+        "for it in $(find /sys/fs/cgroup -name pocketbase.service); do echo $$ > $it/cgroup.procs"
+    )
     write = "sqlite3.connect('/opt/own.db').execute('CREATE TABLE t (x)').connection.close()"
     active.run(f'{join}; done; python3 -c "import sqlite3, time; {write}; time.sleep(0.3)"')
     site.wait_for_problem("unreplicated_file", "/opt/own.db")
