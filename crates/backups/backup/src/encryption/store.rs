@@ -5,6 +5,7 @@
 
 use super::range::{Parts, stored_range};
 use super::{BackupKey, HEADER_BYTES_MAX};
+use crate::blocking;
 use crate::error::BackupError;
 use crate::store::file::database_bytes;
 use crate::store::{Content, FileId, KeyState, Keyring, Level, Listings, Store, StoredFile};
@@ -83,7 +84,12 @@ impl EncryptedStore {
             body,
             body_at,
         };
-        parts.decrypt(&self.key, &format!("{file} of {}", self.name()), range)
+        // A rewind or a fork reads on the thread that also runs Raft.
+        let name = format!("{file} of {}", self.name());
+        let (key, range) = (self.key.clone(), range.clone());
+        let decrypted =
+            blocking::spawn(self.is_inline(), move || parts.decrypt(&key, &name, &range));
+        decrypted.await.map_err(|error| self.error(error))?
     }
 
     async fn read_stored(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
@@ -203,5 +209,41 @@ impl Store for EncryptedStore {
 
     async fn content_bytes(&self, file: StoredFile) -> Result<u64, BackupError> {
         Ok(self.decrypt(file.id, 0..0).await?.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Destination, Txid, generate_age_key};
+    use futures_util::FutureExt;
+
+    #[test]
+    fn decryption_leaves_the_thread_of_the_runtime_free() {
+        let directory = tempfile::tempdir().unwrap();
+        let destination = Destination::parse(directory.path().to_str().unwrap(), &|_| None);
+        let store = EncryptedStore {
+            inner: destination.unwrap().open().unwrap(),
+            key: BackupKey::parse(&generate_age_key(), "").unwrap(),
+            sizes: Lock::default(),
+        };
+        let file = FileId {
+            level: Level::SNAPSHOTS,
+            min: Txid(1),
+            max: Txid(1),
+        };
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            let (release, released) = std::sync::mpsc::channel();
+            let occupant = tokio::task::spawn_blocking(move || released.recv().unwrap());
+            // An empty file needs no download, so only its decryption can wait for the pool.
+            let mut decrypted = Box::pin(store.decrypt_sized(file, 0, &(0..0)));
+            let early = (&mut decrypted).now_or_never();
+            release.send(()).unwrap();
+            occupant.await.unwrap();
+            assert!(early.is_none());
+            assert!(matches!(decrypted.await, Err(BackupError::Damaged { .. })));
+        });
     }
 }
