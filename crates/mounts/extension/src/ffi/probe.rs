@@ -284,6 +284,9 @@ impl Drop for Database {
 /// Returns `None` unless this SQLite behaves as expected.
 pub(super) fn probe(api: &'static Api) -> Option<Probed> {
     let set_handler = api.progress_handler?;
+    if announce_to_error_log(api) {
+        return None;
+    }
     let database = Database::open(api)?;
     database.execute(SCHEMA)?;
     let probed = Probed {
@@ -300,4 +303,15 @@ pub(super) fn probe(api: &'static Api) -> Option<Probed> {
         }
     }
     Some(probed)
+}
+
+/// Returns whether the application has an error log, and tells it so. That log would receive the
+/// errors of the trial, and later those that the gate holds back.
+fn announce_to_error_log(api: &Api) -> bool {
+    let format = c"libsqlrep: this program has an error log, so its commits aren't chained%n";
+    let mut length: c_int = 0;
+    // SQLite formats a message only if there is a log, and `%n` then stores its length.
+    // SAFETY: The format takes one pointer to an integer.
+    unsafe { (api.log)(types::NOTICE, format.as_ptr(), &raw mut length) };
+    length != 0
 }

@@ -11,6 +11,7 @@ pub(super) const INTERRUPT: c_int = 9;
 pub(super) const NOTFOUND: c_int = 12;
 pub(super) const FULL: c_int = 13;
 pub(super) const CANTOPEN: c_int = 14;
+pub(super) const NOTICE: c_int = 27;
 pub(super) const WARNING: c_int = 28;
 pub(super) const CONSTRAINT_FOREIGNKEY: c_int = 0x313;
 pub(super) const BUSY_SNAPSHOT: c_int = BUSY | (2 << 8);

@@ -312,6 +312,18 @@ fn a_transaction_that_the_gate_can_not_cover_begins_on_durable_rows() {
 }
 
 #[test]
+fn an_error_log_gets_neither_the_errors_of_the_trial_nor_undecided_ones() {
+    let library = Library::new();
+    let mut pair = Pair::new(&library, "libsqlite3.so.0?log", BeginMode::Immediate);
+    pair.predecessor(INSERT, false);
+    let inserted = pair.steps.run("INSERT INTO t (v) VALUES (2)");
+    let logged = pair.steps.run("logged");
+    assert!(!logged.contains("constraint"), "{logged}");
+    assert_eq!(logged.matches("27: libsqlrep: ").count(), 1, "{logged}");
+    assert_eq!((&*inserted, pair.node.shared().chained), ("", 0));
+}
+
+#[test]
 fn queries_between_two_writes_leave_the_gate_armed() {
     for_each_sqlite(|start, is_gated, version| {
         let long = "WITH RECURSIVE n(v) AS (SELECT 1 UNION ALL SELECT v + 1 FROM n WHERE v < 999)";

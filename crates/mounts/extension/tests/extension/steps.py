@@ -1,21 +1,26 @@
 """Runs single steps through SQLite's C interface for chains.rs, with the library preloaded.
 
 The arguments are SQLite's shared library, or `python` for Python's own, and the database. Each line
-of input is a command, and gets one line of output.
+of input is a command, and gets one line of output. `?log` after the library adds an error log.
 """
 
 import ctypes
 import sys
 
-ROW, DONE = 100, 101
+ROW, DONE, CONFIG_LOG = 100, 101, 16
 Handler = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p)
 
 library, path = sys.argv[1:]
+library, has_log, _ = library.partition("?log")
 ctypes.CDLL(__import__("_sqlite3").__file__ if library == "python" else library, ctypes.RTLD_GLOBAL)
 # The global scope has the wrappers first, as it does for a program that is linked with SQLite.
 sqlite = ctypes.CDLL(None)
 sqlite.sqlite3_errmsg.restype = sqlite.sqlite3_column_text.restype = ctypes.c_char_p
-db, paused, calls = ctypes.c_void_p(), [], []
+db, paused, calls, logged = ctypes.c_void_p(), [], [], []
+Logger = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)
+logger = Logger(lambda _, code, message: logged.append(f"{code}: {message.decode()}"))
+if has_log:
+    assert sqlite.sqlite3_config(CONFIG_LOG, logger, None) == 0
 assert sqlite.sqlite3_open(path.encode(), ctypes.byref(db)) == 0
 
 
@@ -45,6 +50,8 @@ def run(command):
         return ""
     if word == "calls":
         return bool(calls)
+    if word == "logged":
+        return logged
     if word == "resume":
         return finish(paused.pop(), [])
     statement, sql = ctypes.c_void_p(), rest if word == "pause" else command
