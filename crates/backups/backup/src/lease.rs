@@ -290,7 +290,7 @@ impl Lease {
         LeaseFile::new(store, clock, owner).take().await
     }
 
-    /// Extends the lease.
+    /// Extends the lease, unless a later leader of the same cluster has written it.
     ///
     /// # Errors
     ///
@@ -301,6 +301,8 @@ impl Lease {
             Some(record) if record.owner != self.file.owner => {
                 Err(self.file.conflict_error(&record))
             }
+            // A leader that was paused may not know yet that it has a successor.
+            Some(record) if record.term > self.file.term => Ok(()),
             _ => self.write_record().await,
         }
     }
@@ -464,6 +466,16 @@ mod tests {
             std::fs::read_to_string(directory.path().join("lock.json")).unwrap(),
             r#"{"expires_at":"1970-01-01T00:00:00.000Z","generation":1,"owner":"cluster 0000000000000001","term":5}"#
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deposed_leader_does_not_renew_over_its_successor() {
+        let directory = TempDir::new().unwrap();
+        let mut deposed = file(&directory, 1, 4).take().await.unwrap();
+        let successor = file(&directory, 1, 5);
+        successor.clone().take().await.unwrap();
+        deposed.renew().await.unwrap();
+        assert!(successor.is_written().await.unwrap());
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //! term of its node, and a restore from it silently returns that old state.
 
 use super::manager::BackupManager;
-use sqlrep_core::Term;
+use sqlrep_core::{EntryId, LogIndex, Term};
 use std::sync::atomic::Ordering;
 
 pub const NOT_SHARED: &str = "this node's backup directory isn't the leader's, so a restore \
@@ -11,21 +11,22 @@ pub const NOT_SHARED: &str = "this node's backup directory isn't the leader's, s
 /// A follower's check that it sees the leader's files, until it succeeds in each term.
 #[derive(Default)]
 pub(super) struct SharedDirectoryCheck {
-    /// The term and the time of the last upload in the leader's previous report.
-    reported: Option<(Term, Option<u64>)>,
+    /// The first entry that this check has seen applied in the current term.
+    first: Option<EntryId>,
     checked: Option<Term>,
 }
 
 impl SharedDirectoryCheck {
-    pub(super) async fn observe(
-        &mut self,
-        manager: &BackupManager,
-        term: Term,
-        stored_ms: Option<u64>,
-    ) {
-        // A new leader reports its predecessor's upload before it has written its own lease.
-        let before = self.reported.replace((term, stored_ms));
-        let has_uploaded = before.is_some_and(|it| it.0 == term && it.1 != stored_ms);
+    /// Handles the leader's report that the backup reaches the entry `stored`.
+    pub(super) async fn observe(&mut self, manager: &BackupManager, stored: Option<LogIndex>) {
+        let Some(applied) = *manager.member.applied().borrow() else {
+            return;
+        };
+        let first = self.first.filter(|first| first.term == applied.term);
+        let EntryId { term, index } = *self.first.insert(first.unwrap_or(applied));
+        // A new leader reports its predecessor's uploads before it has written its own lease. Only
+        // an entry of its own term shows that it has.
+        let has_uploaded = stored >= Some(index);
         let directory = manager.backup.store.name();
         if !has_uploaded || self.checked == Some(term) || directory.contains("://") {
             return;

@@ -163,8 +163,7 @@ impl BackupManager {
         let Ok(leader) = self.member.leader(LONG_POLL_MAX).await else {
             return;
         };
-        let sqlrep_core::Status { node, term, .. } = self.member.status();
-        if leader == node {
+        if leader == self.member.status().node {
             // This node has just been elected.
             return sleep(POLL_INTERVAL).await;
         }
@@ -193,9 +192,9 @@ impl BackupManager {
                     self.tracker.remember_index(index.0);
                     self.named_tracker.forget_up_to(index.0);
                 }
-                let stored_ms = status.stored_unix_ms;
+                let stored = status.index;
                 self.shared.change(|own| *own = status);
-                directory.observe(self, term, stored_ms).await;
+                directory.observe(self, stored).await;
                 return sleep(if has_progressed { POLL_INTERVAL } else { GRACE }).await;
             }
             Ok(_) => format!(
