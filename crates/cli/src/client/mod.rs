@@ -10,5 +10,5 @@ pub(crate) mod remote;
 
 pub(crate) use node::{
     Client, ClientAuth, ClientError, Outcome, RawResponse, Target, WRONG_PORT, check_status,
-    path_segment,
+    parse_json, path_segment,
 };

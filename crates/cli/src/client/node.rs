@@ -452,7 +452,7 @@ impl Client {
     }
 }
 
-fn parse_json(status: StatusCode, text: &str) -> Result<Value, ClientError> {
+pub(crate) fn parse_json(status: StatusCode, text: &str) -> Result<Value, ClientError> {
     check_status(status, text)?;
     serde_json::from_str(text).map_err(|error| ClientError::Malformed(error.to_string()))
 }

@@ -3,6 +3,7 @@
 use crate::backups::continuous::write_durably;
 use crate::harness::cluster::Cluster;
 use crate::harness::command::{TEST_ENVIRONMENT, program, run, sqlrep};
+use crate::harness::process::NodeProcess;
 use crate::harness::waiting::until;
 use serde_json::json;
 use sqlrep_launcher::clean_command;
@@ -106,22 +107,42 @@ fn the_undo_command_connects_like_the_rewind() {
     }
 }
 
-#[test]
-fn a_load_promises_no_backup_if_it_can_not_read_the_status() {
+/// Loads another database into `node`, and returns the command's notes.
+fn load_other_database(node: &NodeProcess) -> String {
     let directory = tempfile::tempdir().unwrap();
-    let [users, file] = ["users.json", "a.db"].map(|name| directory.path().join(name));
-    let anyone = r#"[{"username": "*", "perms": ["ready", "query", "load"]}]"#;
-    std::fs::write(&users, anyone).unwrap();
-    let mut cluster = Cluster::with_flags(1, &[&format!("--auth={}", users.display())]);
-    cluster.start_all();
-    let node = &cluster.nodes[0];
+    let file = directory.path().join("a.db");
     let plain = rusqlite::Connection::open(&file).unwrap();
-    plain.execute_batch("CREATE TABLE t (x)").unwrap();
+    plain.execute_batch("CREATE TABLE other (x)").unwrap();
     let loaded = sqlrep(&["load", "--addr", &node.http, file.to_str().unwrap()], "");
     assert!(
-        loaded
-            .err
-            .contains("note: if the cluster has a continuous backup"),
+        loaded.code == Some(0) && loaded.err.contains("note: replaced"),
         "{loaded:?}"
     );
+    loaded.err
+}
+
+#[test]
+fn the_undo_of_a_load_has_the_writes_that_awaited_their_upload() {
+    let destination = tempfile::tempdir().unwrap();
+    let backup = format!("--backup={}", destination.path().display());
+    let mut cluster = Cluster::with_flags(1, &[&backup, "--backup-interval=1h"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    write_durably(node, "CREATE TABLE t AS SELECT 1 AS x");
+    node.client.execute_ok("UPDATE t SET x = 2");
+
+    let notes = load_other_database(node);
+    let (_, undo) = notes.rsplit_once(": sqlrep ").expect(&notes);
+    let undo: Vec<&str> = undo.split_whitespace().chain(["--yes"]).collect();
+    let run = sqlrep(&undo, "");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    assert_eq!(node.rows("SELECT x FROM t", "strong").unwrap()[0][0], 2);
+}
+
+#[test]
+fn a_load_promises_no_undo_without_a_backup() {
+    let cluster = Cluster::start(1);
+    cluster.nodes[0].client.execute_ok("CREATE TABLE t (x)");
+    let notes = load_other_database(&cluster.nodes[0]);
+    assert_eq!(notes.lines().count(), 1, "{notes}");
 }

@@ -67,6 +67,12 @@ impl Rewind<'_> {
 
     pub(super) async fn run(&self, options: RewindOptions) -> Result<Rewound, FileError> {
         let ((root, store), wait_max) = (self.stores()?, options.wait_max);
+        if self.selects_current_state(options.target) {
+            self.database.loads.catch_up().await?;
+            if self.database.storage.store().committed().pages.0 > 0 {
+                Box::pin(self.back_up_current_state(&store, wait_max)).await?;
+            }
+        }
         let selected = self.select_state(root, &store, options.target).await;
         let (plan, mut rewound) = selected.map_err(backup_error)?;
         if !options.dry_run {
@@ -84,6 +90,12 @@ impl Rewind<'_> {
             rewound.replaced = Some((index, replaced.0));
         }
         Ok(rewound)
+    }
+
+    /// A time in the future includes the writes that still await their upload.
+    fn selects_current_state(&self, target: RewindTarget) -> bool {
+        let now_ms = self.database.storage.env().clock.wall().0.cast_signed();
+        matches!(target, RewindTarget::Before(unix_ms) if unix_ms > now_ms)
     }
 
     async fn select_state(

@@ -69,7 +69,7 @@ pub(crate) struct RewindArguments {
 /// Runs `sqlrep rewind`.
 pub(crate) fn run(arguments: &RewindArguments) -> Exit {
     if let Some(time) = arguments.to.filter(|time| *time > Timestamp::now()) {
-        // The newest state in the backup lacks the last writes, which a rewind would discard.
+        // It would select the current state, which is never what the user means.
         return exit_code(Err(format!("{time} is in the future; check the time zone")));
     }
     match arguments.node.client() {

@@ -12,20 +12,19 @@ mod mounted;
 mod paced;
 mod replaced;
 mod save;
+mod undo;
 
 pub(crate) use arguments::{BackupArguments, LoadArguments};
 pub(crate) use error::FileError;
 pub(crate) use mounted::check_restorable;
 pub(crate) use save::{download, save};
 
-use crate::client::remote::DatabaseAddress;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::output::progress::Progress;
 use crate::output::terminal;
 use arguments::STDIO;
 use error::file_error;
-use jiff::Timestamp;
 use save::{SaveOptions, save_with};
 use sqlrep_backup::{BackupError, BackupKey, decrypt_if_encrypted};
 use sqlrep_script::{ENCODING_REMEDY, Encoding};
@@ -34,6 +33,7 @@ use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
+use undo::Undo;
 
 /// Runs `sqlrep backup`.
 pub(crate) fn backup(arguments: &BackupArguments) -> Exit {
@@ -66,7 +66,7 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
         Err(exit) => return exit,
     };
     let key = arguments.key.read().map_err(FileError::from);
-    let began = Timestamp::now();
+    let undo = Undo::prepare(&client);
     let loaded = key.and_then(|key| {
         let options = LoadOptions {
             key,
@@ -81,29 +81,16 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
         other => other,
     });
     if let Ok(true) = loaded {
-        report_replacement(&client, &arguments.node, began);
+        let name = (arguments.node.database.as_deref()).unwrap_or(DEFAULT_DATABASE);
+        let target = client.target();
+        terminal::note(&format!(
+            "note: replaced the database {name:?} of the cluster at {target}\n"
+        ));
+        undo.print(&arguments.node);
     } else if loaded.is_ok() {
         terminal::closing_note(&format!("Ran the SQL script at {}.", client.target()));
     }
     exit_code(loaded.map(drop))
-}
-
-fn report_replacement(client: &Client, node: &DatabaseAddress, began: Timestamp) {
-    let name = node.database.as_deref().unwrap_or(DEFAULT_DATABASE);
-    let target = client.target();
-    terminal::note(&format!(
-        "note: replaced the database {name:?} of the cluster at {target}\n"
-    ));
-    // A user who may load a database needn't be allowed to read the status.
-    let purpose = match client.quick().json("/status") {
-        Ok(status) if status["sqlrep"]["backup"].is_null() => return,
-        Ok(_) => "to return to the continuous backup from before the load",
-        Err(_) => "if the cluster has a continuous backup, this returns to before the load",
-    };
-    let flags = [node.flags(), vec![format!("--to={began:.3}")]]
-        .concat()
-        .join(" ");
-    terminal::note(&format!("note: {purpose}: sqlrep rewind {flags}\n"));
 }
 
 fn exit_code(done: Result<(), FileError>) -> Exit {
