@@ -7,6 +7,7 @@
 //! node counts the starts too.
 
 use super::starts::Starts;
+use sqlrep_engine::settings::ServiceRevision;
 use sqlrep_env::Lock;
 use sqlrep_pages_wire::TEXT_BYTES_MAX;
 use sqlrep_pages_wire::opening::{Application, Troubles};
@@ -122,7 +123,7 @@ impl MountRecord {
     }
 
     /// Returns the problems of the application as a whole.
-    fn application_problems(&self, name: &str, cluster_revision: u64) -> Vec<Problem> {
+    fn application_problems(&self, name: &str, latest: ServiceRevision) -> Vec<Problem> {
         let state = self.state.lock();
         let mut problems = Vec::new();
         if state.reported.elapsed() >= START_MAX {
@@ -134,10 +135,14 @@ impl MountRecord {
         }
         let troubles = state.current_report().map(|_| state.troubles.clone());
         let troubles = troubles.unwrap_or_default();
-        let outdated = (cluster_revision > self.revision).then(|| {
-            "has a newer set-up in the cluster than on this machine; stop it here, run sqlrep \
-             init, and follow its advice"
-                .to_owned()
+        let outdated = (latest.number > self.revision).then(|| match latest.is_removed {
+            true => format!(
+                "has moved out on another machine; stop it here, and run sqlrep init move-out \
+                 --service {name}"
+            ),
+            false => "has a newer set-up in the cluster than on this machine; stop it here, run \
+                      sqlrep init, and follow its advice"
+                .to_owned(),
         });
         let failure = troubles.failure.or_else(|| state.starts.describe_loop());
         for (kind, text) in [
@@ -212,7 +217,7 @@ impl Listing {
     }
 
     /// `revision_of` returns the revision of an application's set-up in the cluster.
-    pub fn problems(&self, revision_of: impl Fn(&str) -> u64) -> Vec<Problem> {
+    pub fn problems(&self, revision_of: impl Fn(&str) -> ServiceRevision) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut applications = BTreeMap::<_, Vec<_>>::new();
         for record in self.records() {
@@ -251,7 +256,7 @@ mod tests {
 
     fn kinds(listing: &Listing) -> Vec<String> {
         listing
-            .problems(|_| 0)
+            .problems(|_| ServiceRevision::default())
             .into_iter()
             .map(|it| it.kind)
             .collect()
@@ -318,7 +323,10 @@ mod tests {
             "takeover_blocked",
         ];
         assert_eq!(kinds(&listing), all);
-        assert_eq!(listing.problems(|_| 0)[0].message, "notes has failed");
+        assert_eq!(
+            listing.problems(|_| ServiceRevision::default())[0].message,
+            "notes has failed"
+        );
         advance(REPORT_VALID_FOR).await;
         assert!(kinds(&listing).is_empty());
         record.report(report(None, false));
@@ -329,8 +337,14 @@ mod tests {
     fn a_machine_that_has_missed_a_change_is_reported() {
         let listing = Listing::default();
         let _record = listing.add("a".to_owned(), None, Some(("notes".to_owned(), 2)));
-        assert!(listing.problems(|_| 2).is_empty());
-        assert_eq!(listing.problems(|_| 3)[0].kind, "takeover_blocked");
+        let problems =
+            |number, is_removed| listing.problems(|_| ServiceRevision { number, is_removed });
+        assert!(problems(2, false).is_empty());
+        for is_removed in [false, true] {
+            let problem = problems(3, is_removed).remove(0);
+            assert_eq!(problem.kind, "takeover_blocked");
+            assert_eq!(problem.message.contains("init move-out"), is_removed);
+        }
     }
 
     #[test]

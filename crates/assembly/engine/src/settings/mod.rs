@@ -27,7 +27,7 @@ pub use cluster::DEFAULT_ALIASES;
 pub use initial_data::{Candidate, Phase, Record};
 pub use retention::BACKUP_RETENTION;
 pub use retention::Retention;
-pub use services::SERVICES;
+pub use services::{SERVICES, ServiceRevision};
 pub use shared::SharedSettings;
 pub use singleton::Instance;
 pub use switches::{DATABASES, KEY_EXPIRY, LOCAL_TIME, SWITCHES, switch_rules};

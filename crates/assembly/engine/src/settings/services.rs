@@ -1,7 +1,7 @@
 //! The cluster setting `services`: a JSON array with the set-up of each application's service.
 //!
-//! `sqlrep init` writes and interprets it. A node reads only the revisions, which show that its own
-//! machine has missed a change.
+//! `sqlrep init` writes and interprets it. A node reads only what shows that its own machine has
+//! missed a change.
 
 use super::cluster::ClusterSettings;
 use crate::NodeError;
@@ -16,8 +16,18 @@ const BYTES_MAX: usize = 64 << 10;
 #[derive(Deserialize)]
 struct Entry {
     service: String,
-    #[serde(default)]
-    revision: u64,
+    #[serde(flatten)]
+    revision: ServiceRevision,
+}
+
+/// The latest change of a service's set-up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct ServiceRevision {
+    #[serde(rename = "revision")]
+    pub number: u64,
+    /// Whether that change was a move-out.
+    pub is_removed: bool,
 }
 
 pub(super) fn check_services(text: &str) -> Result<String, NodeError> {
@@ -33,12 +43,12 @@ pub(super) fn check_services(text: &str) -> Result<String, NodeError> {
 }
 
 impl ClusterSettings {
-    /// Returns the revision of a service's set-up, or 0 if the cluster has no record of it.
-    pub fn service_revision(&self, name: &str) -> u64 {
+    /// Returns the revision of a service's set-up, whose number is 0 without a record.
+    pub fn service_revision(&self, name: &str) -> ServiceRevision {
         // Only the empty text is no array.
         let entries: Vec<Entry> = serde_json::from_str(&self.services).unwrap_or_default();
         let entry = entries.iter().find(|entry| entry.service == name);
-        entry.map_or(0, |entry| entry.revision)
+        entry.map(|entry| entry.revision).unwrap_or_default()
     }
 }
 
@@ -53,11 +63,13 @@ mod tests {
 
     #[test]
     fn the_set_up_is_stored_as_given_and_shows_its_revisions() {
-        let text = r#"[{"service":"a","revision":7,"files":["/a"]},{"service":"b"}]"#;
+        let text =
+            r#"[{"service":"a","revision":7,"files":["/a"]},{"service":"b","is_removed":true}]"#;
         let settings = ClusterSettings::decode(&with(text).unwrap().encode()).unwrap();
         assert_eq!(settings.describe()[SERVICES], text);
         let revisions = ["a", "b", "c"].map(|name| settings.service_revision(name));
-        assert_eq!(revisions, [7, 0, 0]);
+        assert_eq!(revisions.map(|it| it.number), [7, 0, 0]);
+        assert_eq!(revisions.map(|it| it.is_removed), [false, true, false]);
         assert_eq!(with("").unwrap(), ClusterSettings::default());
     }
 
