@@ -16,6 +16,7 @@ const QUIET_TIME: Duration = Duration::from_millis(200);
 /// Maximum time of a wait. A settlement can itself wait for a writer on another node.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// The resent commits of one database.
 #[derive(Default)]
 pub(super) struct Resends(watch::Sender<Activity>);
 
@@ -31,9 +32,9 @@ struct Activity {
 pub(super) struct Resend<'a>(&'a Resends);
 
 impl Resends {
-    /// Records that the clients of an earlier process may be about to connect.
-    pub(super) fn expect(&self) {
-        drop(self.begin());
+    /// Records that the clients of an earlier process have been able to connect `since` then.
+    pub(super) fn expect(&self, since: Option<Instant>) {
+        self.0.send_modify(|it| it.last = it.last.max(since));
     }
 
     pub(super) fn begin(&self) -> Resend<'_> {

@@ -86,9 +86,9 @@ impl PageService {
             mounts.reader.share_pages(memory.clone());
         }
         if mounts.node.mark_mounted() {
-            mounts.node.resends.expect();
             reclaims::allow(member.clone(), node_stop.subscribe());
         }
+        mounts.resends.expect(mounts.node.first_mounted());
         Ok(Self(Arc::new(Mount {
             mounts,
             board,

@@ -22,13 +22,14 @@ use sqlrep_engine::storage::Storage;
 use sqlrep_env::{Latency, LatencyCounts, Lock};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
-use tokio::time::{sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// The mounts of one database.
 pub struct Mounts {
     pub(super) peers: Peers,
     pub(super) storage: Storage,
     pub(super) reader: PageReader,
+    pub(super) resends: Resends,
     pub node: Arc<NodeMounts>,
 }
 
@@ -43,13 +44,13 @@ pub struct NodeMounts {
     pub supervisors: Supervisors,
     pub unreplicated: Unreplicated,
     pub listing: Listing,
-    pub(super) resends: Resends,
     /// The databases that are mounted. All sockets of a database must see the same commits.
     databases: Lock<Vec<Weak<Mounts>>>,
     /// The boards of the databases that are mounted with leases.
     leased: Lock<Vec<Weak<Boards>>>,
     board_worker: Arc<LazyWorker>,
-    is_mounted: OnceLock<()>,
+    /// The time of the first mount.
+    mounted: OnceLock<Instant>,
     /// Each transaction that has had the writer keeps a clone.
     pub(super) writers: Arc<()>,
     pub(super) connections: AtomicU64,
@@ -86,7 +87,6 @@ impl NodeMounts {
             placement: Placement::new(peers.clone(), storage.settings.clone()),
             unreplicated: Unreplicated::default(),
             listing: Listing::default(),
-            resends: Resends::default(),
             gate,
             disk,
             holds: HoldService::new(workers.clone(), storage.settings.clone(), fence),
@@ -94,7 +94,7 @@ impl NodeMounts {
             databases: Lock::default(),
             leased: Lock::default(),
             board_worker: Arc::new(LazyWorker::new("boards", storage.env().executor.clone())),
-            is_mounted: OnceLock::new(),
+            mounted: OnceLock::new(),
             writers: Arc::default(),
             connections: AtomicU64::new(0),
             commits: AtomicU64::new(0),
@@ -126,6 +126,7 @@ impl NodeMounts {
         );
         let mounts = Arc::new(Mounts {
             reader,
+            resends: Resends::default(),
             peers: peers.clone(),
             storage: storage.clone(),
             node: self.clone(),
@@ -168,7 +169,11 @@ impl NodeMounts {
 
     /// Returns whether this is the first mount.
     pub(super) fn mark_mounted(&self) -> bool {
-        self.is_mounted.set(()).is_ok()
+        self.mounted.set(Instant::now()).is_ok()
+    }
+
+    pub(super) fn first_mounted(&self) -> Option<Instant> {
+        self.mounted.get().copied()
     }
 
     /// Returns whether an open transaction on this node has had the writer.
@@ -186,7 +191,7 @@ impl NodeMounts {
 
     /// Returns the histograms by name. A node without a mount has none.
     pub fn histograms(&self) -> Vec<(&'static str, LatencyCounts)> {
-        if self.is_mounted.get().is_none() {
+        if self.mounted.get().is_none() {
             return Vec::new();
         }
         vec![
@@ -206,9 +211,6 @@ impl NodeMounts {
             ("mount_writer_process_id", &self.writer_process),
         ];
         let metrics = metrics.map(|(name, value)| (name, value.load(Ordering::Relaxed)));
-        self.is_mounted
-            .get()
-            .into_iter()
-            .flat_map(move |()| metrics)
+        self.mounted.get().into_iter().flat_map(move |_| metrics)
     }
 }

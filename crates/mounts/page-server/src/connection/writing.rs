@@ -45,7 +45,7 @@ impl Connection {
         self.set_pin(None);
         if !has_writer {
             if self.mount.line.is_some() {
-                self.mounts.node.resends.wait(|| false).await;
+                self.mounts.resends.wait(|| false).await;
             }
             let shared = self.mount.line.as_ref().filter(|_| request.may_chain);
             self.claim.choose_line(shared);
@@ -85,7 +85,7 @@ impl Connection {
         let is_resent = is_undecided(&base) && self.predecessor.is_none();
         if is_resent {
             let exists = || base.has_same_pages(&self.mounts.reader.newest_state());
-            self.mounts.node.resends.wait(exists).await;
+            self.mounts.resends.wait(exists).await;
         }
         is_resent
     }
@@ -96,7 +96,7 @@ impl Connection {
         let began = Instant::now();
         let mounts = self.mounts.clone();
         let is_resend = self.wait_for_resent(commit.base).await | self.may_resend;
-        let _resend = is_resend.then(|| mounts.node.resends.begin());
+        let _resend = is_resend.then(|| mounts.resends.begin());
         self.may_resend = false;
         let (claim, wait_max) = (&mut self.claim, self.client.wait_max);
         let committed = mounts.commit_pages(claim, (commit, written), wait_max);
@@ -119,7 +119,7 @@ impl Connection {
             }
             _ => {}
         }
-        let _resend = self.mounts.node.resends.begin();
+        let _resend = self.mounts.resends.begin();
         let settled = self.mounts.settle_commit((key, base), self.client.wait_max);
         let response = settled.await?;
         self.may_resend = response == Response::NotCommitted;

@@ -11,7 +11,7 @@ use sqlrep_pages_wire::{FailureKind, Level, board};
 use sqlrep_service::catalog::DatabaseError;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const INSERT: &str = "INSERT INTO t (x) VALUES (1)";
 
@@ -63,6 +63,19 @@ fn each_database_has_its_own_writer_and_size_limit() {
 }
 
 /// The key of a commit expires by the index of the state that it builds on.
+fn a_settlement_delays_no_writer_of_another_database() {
+    simulated(async || {
+        let nodes = start(&mut World::new(305), &["default", "a", "b"]).await;
+        let (mut a, mut b) = (mount(&nodes[0], "a").await.2, mount(&nodes[0], "b").await.2);
+        execute(&mut a, INSERT).await;
+        sleep(SECOND).await;
+        assert!(!a.settle(new_key(), a.state).await.unwrap());
+        let since = Instant::now();
+        b.begin_chained().await.unwrap();
+        assert!(since.elapsed() < SECOND / 10, "{:?}", since.elapsed());
+    });
+}
+
 fn an_idle_database_has_a_recent_state_and_a_valid_lease() {
     simulated(async || {
         let mut world = World::new(302);
@@ -123,6 +136,7 @@ fn a_service_stops_when_a_snapshot_replaces_its_store() {
 
 test_in_mode!(page, Page:
     each_database_has_its_own_writer_and_size_limit,
+    a_settlement_delays_no_writer_of_another_database,
     an_idle_database_has_a_recent_state_and_a_valid_lease,
     a_service_stops_when_its_database_loses_the_name,
     a_service_stops_when_a_snapshot_replaces_its_store,
