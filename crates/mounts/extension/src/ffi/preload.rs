@@ -7,7 +7,7 @@
 use std::ffi::{CStr, c_int};
 use std::os::unix::ffi::OsStrExt;
 use std::ptr;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::api::Api;
 use super::probe::Probed;
@@ -219,9 +219,8 @@ macro_rules! real_function {
 }
 pub(super) use real_function;
 
-/// Returns the function that the wrapper `name` replaces, after registering the VFS with its
-/// SQLite.
-fn prepare(name: &CStr) -> Option<Pointer> {
+/// Returns the function of SQLite that the wrapper `name` replaces.
+fn find_real(name: &CStr) -> Option<Pointer> {
     let is_real = |function: &Pointer| !function.is_null() && !is_in_this_library(*function);
     let find_in = |library: Library| Some(library.symbol(name)).filter(is_real);
     // SAFETY: The name is a C string.
@@ -233,12 +232,20 @@ fn prepare(name: &CStr) -> Option<Pointer> {
         let system = std::iter::once(RTLD_NOLOAD).filter_map(Library::system_sqlite);
         libraries.chain(system).find_map(find_in)
     });
+    // The application must not see the errors of these lookups.
+    dlerror();
+    function
+}
+
+/// Like [`find_real`], and also registers the VFS with that SQLite.
+fn prepare(name: &CStr) -> Option<Pointer> {
+    let function = find_real(name);
     if let Some(function) = function.filter(|it| !vfs::is_registered_with(it.addr()))
         && let Some(sqlite) = Library::containing(function)
     {
         catching((), || sqlite.register());
     }
-    // The application must not see the errors of these lookups.
+    // The registration looks for optional functions.
     dlerror();
     function
 }
@@ -278,12 +285,33 @@ wrapper!(
     vfs_name: Text
 );
 
-/// Returns whether a name doesn't request a shared cache, through which another connection could
+/// Whether the application has ever made shared caches its default.
+static SHARES_CACHES: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether a name certainly opens no shared cache, through which another connection could
 /// read undecided pages. The wrappers pass the application's own name, which is null or a C string.
 fn has_own_cache(name: Text) -> bool {
+    if name.is_null() || SHARES_CACHES.load(Relaxed) {
+        return false;
+    }
     // SAFETY: See above.
-    let name = (!name.is_null()).then(|| unsafe { CStr::from_ptr(name) });
-    name.is_some_and(|name| !name.to_string_lossy().contains("cache=shared"))
+    let name = unsafe { CStr::from_ptr(name) }.to_string_lossy();
+    // An escape could hide the parameter.
+    (name.split_once('?'))
+        .is_none_or(|(_, query)| !query.contains("cache=shared") && !query.contains('%'))
+}
+
+/// This wrapper doesn't initialize SQLite, because `sqlite3_config` may follow.
+#[cfg_attr(shared_library, unsafe(no_mangle))]
+unsafe extern "C" fn sqlite3_enable_shared_cache(is_enabled: c_int) -> c_int {
+    let Some(address) = catching(None, || find_real(c"sqlite3_enable_shared_cache")) else {
+        return types::ERROR;
+    };
+    SHARES_CACHES.fetch_or(is_enabled != 0, Relaxed);
+    // SAFETY: The function has the same type as its wrapper.
+    let real = unsafe { os::function_at::<unsafe extern "C" fn(c_int) -> c_int>(address) };
+    // SAFETY: The argument is the application's own.
+    unsafe { real(is_enabled) }
 }
 
 /// Lets the gate finish its work before the application replaces its handler.

@@ -324,6 +324,24 @@ fn an_error_log_gets_neither_the_errors_of_the_trial_nor_undecided_ones() {
 }
 
 #[test]
+fn no_transaction_chains_on_a_cache_that_another_connection_could_join() {
+    let library = Library::new();
+    for (option, chained) in [
+        ("cache=private", 1),
+        ("cache=shared", 0),
+        ("cache=%73hared", 0),
+        ("shared", 0),
+    ] {
+        let sqlite = format!("libsqlite3.so.0?{option}");
+        let mut pair = Pair::new(&library, &sqlite, BeginMode::Immediate);
+        pair.predecessor(INSERT, true);
+        let insert = "BEGIN IMMEDIATE; INSERT INTO t (v) VALUES (3); COMMIT";
+        assert_eq!(pair.steps.run(insert), "");
+        assert_eq!(pair.node.shared().chained, chained, "{option}");
+    }
+}
+
+#[test]
 fn queries_between_two_writes_leave_the_gate_armed() {
     for_each_sqlite(|start, is_gated, version| {
         let long = "WITH RECURSIVE n(v) AS (SELECT 1 UNION ALL SELECT v + 1 FROM n WHERE v < 999)";

@@ -1,17 +1,18 @@
 """Runs single steps through SQLite's C interface for chains.rs, with the library preloaded.
 
 The arguments are SQLite's shared library, or `python` for Python's own, and the database. Each line
-of input is a command, and gets one line of output. `?log` after the library adds an error log.
+of input is a command, and gets one line of output. `?log` after the library adds an error log,
+`?shared` turns on shared caches for the process, and any other query becomes that of a URI.
 """
 
 import ctypes
 import sys
 
-ROW, DONE, CONFIG_LOG = 100, 101, 16
+ROW, DONE, CONFIG_LOG, CONFIG_URI = 100, 101, 16, 17
 Handler = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p)
 
 library, path = sys.argv[1:]
-library, has_log, _ = library.partition("?log")
+library, _, option = library.partition("?")
 ctypes.CDLL(__import__("_sqlite3").__file__ if library == "python" else library, ctypes.RTLD_GLOBAL)
 # The global scope has the wrappers first, as it does for a program that is linked with SQLite.
 sqlite = ctypes.CDLL(None)
@@ -19,8 +20,13 @@ sqlite.sqlite3_errmsg.restype = sqlite.sqlite3_column_text.restype = ctypes.c_ch
 db, paused, calls, logged = ctypes.c_void_p(), [], [], []
 Logger = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)
 logger = Logger(lambda _, code, message: logged.append(f"{code}: {message.decode()}"))
-if has_log:
+if option == "log":
     assert sqlite.sqlite3_config(CONFIG_LOG, logger, None) == 0
+elif option == "shared":
+    assert sqlite.sqlite3_enable_shared_cache(1) == 0
+elif option:
+    assert sqlite.sqlite3_config(CONFIG_URI, 1) == 0
+    path = f"file:{path}?{option}"
 assert sqlite.sqlite3_open(path.encode(), ctypes.byref(db)) == 0
 
 
