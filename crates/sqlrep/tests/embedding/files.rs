@@ -1,6 +1,6 @@
 //! Exports, loads, initial data and continuous backups.
 
-use crate::{INCREMENT, MODES, SCHEMA, Single, assert_fails, single, sum, until};
+use crate::{INCREMENT, MODES, SCHEMA, Single, assert_fails, get, single, sum, until};
 use sqlrep::{Error, Node};
 use std::fs;
 use std::time::Duration;
@@ -130,14 +130,8 @@ async fn a_failing_backup_appears_in_the_status_and_the_metrics() {
     let url = volume.join("backup").display().to_string();
     let builder = Node::builder(directory.path().join("node")).backup(&url);
     let node = builder.http_address("127.0.0.1:0").start().await.unwrap();
-    let get = |route: &str| {
-        let url = format!("http://{}/{route}", node.http_address().unwrap());
-        let mut curl = std::process::Command::new("curl");
-        let output = curl.args(["-sS", "--noproxy", "*", &url]).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
-    until(async || get("metrics").contains("\nsqlrep_backup_failing 1\n")).await;
-    let status = get("status");
+    until(async || get(&node, "metrics").contains("\nsqlrep_backup_failing 1\n")).await;
+    let status = get(&node, "status");
     assert!(status.contains("Not a directory"), "{status}");
 }
 

@@ -35,6 +35,14 @@ async fn single(configure: impl FnOnce(Builder) -> Builder) -> Single {
     Single { db, node, data }
 }
 
+/// Returns the body of the node's HTTP response.
+fn get(node: &Node, route: &str) -> String {
+    let url = format!("http://{}/{route}", node.http_address().unwrap());
+    let mut curl = std::process::Command::new("curl");
+    let output = curl.args(["-sS", "--noproxy", "*", &url]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
 async fn sum(db: &Database) -> i64 {
     let row = db.query_row("SELECT sum(n) FROM t", ()).await.unwrap();
     row.get(0).unwrap()

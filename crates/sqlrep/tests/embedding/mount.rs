@@ -1,6 +1,6 @@
 //! rusqlite on the path of an embedded node. `cargo xtask embedding` also tests sqlx and Diesel.
 
-use crate::{INCREMENT, SCHEMA, sum};
+use crate::{INCREMENT, SCHEMA, get, sum};
 use rusqlite::Connection;
 use sqlrep::{Mode, Node};
 
@@ -38,6 +38,28 @@ async fn connections_on_every_node_continue_after_the_leader_stops() {
     connections[1].execute(INCREMENT, []).unwrap();
     assert_eq!(read(&connections[2]), 5);
     assert_eq!(sum(&others[0].database()).await, 5);
+}
+
+/// Only a mount with leases counts the reads that had none, such as its first one.
+#[tokio::test]
+async fn read_leases_are_an_option_and_reads_stay_up_to_date() {
+    for has_leases in [false, true] {
+        let data = tempfile::tempdir().unwrap();
+        let file = data.path().join("app.db");
+        let leader = Node::builder(data.path().join("a")).start().await.unwrap();
+        let builder = Node::builder(data.path().join("b")).join([leader.raft_address()]);
+        let builder = builder.mount(&file).http_address("127.0.0.1:0");
+        let follower = builder.read_leases(has_leases).start().await.unwrap();
+        follower.ready().await.unwrap();
+        leader.database().execute_batch(SCHEMA).await.unwrap();
+        let sqlite = Connection::open(&file).unwrap();
+        for expected in 0..50 {
+            assert_eq!(read(&sqlite), expected);
+            leader.database().execute(INCREMENT, ()).await.unwrap();
+        }
+        let has_no_miss = get(&follower, "metrics").contains("mount_lease_misses_total 0\n");
+        assert_eq!(has_no_miss, !has_leases);
+    }
 }
 
 #[tokio::test]

@@ -135,6 +135,36 @@ fn backup_continues_during_an_upgrade() {
     }
 }
 
+/// The last release can't apply a load that leaves out the unchanged pages.
+#[test]
+#[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
+fn a_rewind_works_at_each_stage_of_an_upgrade_and_survives_a_crash() {
+    let backup = tempfile::tempdir().unwrap();
+    let destination = format!("--backup={}", backup.path().display());
+    let mut cluster = Cluster::with_flags(3, &[&destination]);
+    spawn_released(&mut cluster, 0..3);
+    cluster.nodes[0].execute_ok("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE unchanged AS SELECT randomblob(500000)");
+    let mut rows = 0;
+    for at in 0..3 {
+        upgrade(&mut cluster, at, &mut rows);
+        make_leader(&mut cluster, at);
+        let node = &cluster.nodes[at];
+        let newest = json!({"timestamp": "2200-01-01T00:00:00Z", "dry_run": true});
+        let (_, state) = node.post("/v1/rewind", &newest).unwrap();
+        node.execute_ok("DELETE FROM t");
+        let request = json!({"txid": state["txid"]});
+        let (_, rewound) = node.post("/v1/rewind", &request).unwrap();
+        assert!(rewound["replaced_txid"].is_string(), "{rewound}");
+        check_rows(&cluster, rows);
+    }
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    cluster.start_all();
+    check_rows(&cluster, rows);
+}
+
 #[test]
 #[ignore = "needs the binary of the last release; run by `cargo xtask upgrade`"]
 fn an_upgrade_keeps_the_longest_retention_of_the_members() {
