@@ -171,7 +171,11 @@ impl<I: Index> View<I> {
         if file.stage == Stage::Peeked {
             file.clear();
         }
-        if purpose == SizeUse::Kernel && matches!(file.stage, Stage::Peeked | Stage::Reading) {
+        // A VFS that finds the size with `lseek` gets the kernel's, so that must be exact. While
+        // SQLite needs the size, only this view's own notices can overtake the reply.
+        let may_be_ignored = !needs_size || file.cache.has_notices();
+        let is_read_by_sqlite = matches!(file.stage, Stage::Peeked | Stage::Reading);
+        if purpose == SizeUse::Kernel && is_read_by_sqlite && may_be_ignored {
             // The kernel ignores the reply if any notice overtakes it, and SQLite would take the
             // missing end of the file for zeros.
             file.cache.notify(Notice::Extend(size));

@@ -93,6 +93,20 @@ fn only_a_connection_that_shares_the_index_gets_a_false_size() {
 }
 
 #[test]
+fn the_kernel_keeps_the_exact_size_for_a_connection_with_its_own_index() {
+    let (_node, shared) = start();
+    let mut sqlite = begin_cached(&shared);
+    let notices = |sqlite: &mut Sqlite| {
+        sqlite.view.take_notices();
+        assert_eq!(sqlite.view.report_size(SizeUse::Kernel).unwrap(), 40 * 512);
+        sqlite.view.take_notices()
+    };
+    assert_eq!(notices(&mut sqlite), []);
+    sqlite.lock(IN_USE, Lock::Shared).unwrap();
+    assert_eq!(notices(&mut sqlite), [Notice::Extend(40 * 512)]);
+}
+
+#[test]
 fn a_lost_cache_fails_every_lock_and_leaves_other_views_working() {
     let (node, shared) = start();
     let mut sqlite = begin_cached(&shared);
