@@ -138,7 +138,9 @@ fn failures_appear_everywhere() {
 #[test]
 fn a_claim_on_a_member_of_a_larger_cluster_is_only_reported() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    // A member that restarted instead could exit when it first reaches the other cluster.
+    cluster.nodes[1..].iter().for_each(NodeProcess::pause);
+    cluster.nodes[0].kill();
     fs::remove_dir_all(&cluster.nodes[0].directory).unwrap();
     cluster.nodes[0].spawn(&[]);
     until("the node has formed a cluster", || {
@@ -147,9 +149,7 @@ fn a_claim_on_a_member_of_a_larger_cluster_is_only_reported() {
     let mut second = cluster.new_node(4);
     second.spawn(&[format!("--join={}", cluster.nodes[0].raft)]);
     second.wait_until_joined();
-    for node in &mut cluster.nodes[1..] {
-        node.spawn(&[]);
-    }
+    cluster.nodes[1..].iter().for_each(NodeProcess::resume);
     let node = &cluster.nodes[0];
     expect(node, node, "TwoClusters", "another cluster");
     node.execute_ok("CREATE TABLE t (v)");
