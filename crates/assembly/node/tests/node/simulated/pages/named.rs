@@ -62,7 +62,6 @@ fn each_database_has_its_own_writer_and_size_limit() {
     });
 }
 
-/// The key of a commit expires by the index of the state that it builds on.
 fn a_settlement_delays_no_writer_of_another_database() {
     simulated(async || {
         let nodes = start(&mut World::new(305), &["default", "a", "b"]).await;
@@ -76,6 +75,7 @@ fn a_settlement_delays_no_writer_of_another_database() {
     });
 }
 
+/// The key of a commit expires by the index of the state that it builds on.
 fn an_idle_database_has_a_recent_state_and_a_valid_lease() {
     simulated(async || {
         let mut world = World::new(302);
